@@ -1,15 +1,18 @@
 # Requires make and Python 3.14 or 3.15 with venv. Everything else is installed into .venv.
 
 PYTHONS := 3.14 3.15
-SUPPORTED := import sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(PYTHONS)".split())
-# Python 3.14 comes first, since 3.15 has no wheels of rocksdict, and those of orjson need glibc 2.39.
-CANDIDATES := $(addprefix python,$(PYTHONS)) python3
-PYTHON ?= $(shell for python in $(CANDIDATES); do \
-	$$python -c 'import ensurepip; $(SUPPORTED)' >/dev/null 2>&1 && { echo $$python; exit; }; done; echo python3)
-OTHER_PYTHON := Install Python $(firstword $(PYTHONS)) from your system or with \
-	'uv python install $(firstword $(PYTHONS))', and run make again; PYTHON=PATH selects it.
+OLDEST := $(firstword $(PYTHONS))
+NEWEST := $(lastword $(PYTHONS))
 VENV := .venv
 BIN := $(VENV)/bin
+# Returns the first of the programs $(1) that has venv and one of the versions $(2).
+find_python = $(shell for python in $(1); do $$python -c \
+	'import ensurepip, sys; sys.exit("%d.%d" % sys.version_info[:2] not in "$(2)".split())' >/dev/null 2>&1 && \
+	{ echo $$python; exit; }; done)
+USER_PYTHON = $(or $(PYTHON),$(call find_python,python$(NEWEST) python$(OLDEST) python3,$(PYTHONS)),python3)
+# The extra "dev" includes rocksdict, which has no wheels for Python 3.15.
+DEV_PYTHON = $(or $(PYTHON),$(call find_python,$(BIN)/python python$(OLDEST) python3,$(OLDEST)))
+python_advice = Install Python $(1) from your system or with 'uv python install $(1)', and run make again; PYTHON=PATH selects it.
 JOBS ?= $(shell getconf _NPROCESSORS_ONLN | awk '{ print ($$1 < 8 ? $$1 : 8) }')
 # Variables and not options, so that pip also pins the tools that it installs to build a package.
 PIP := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
@@ -17,8 +20,8 @@ PIP := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt \
 # Installs its argument. After a failure, the last lines say what to do.
 install = echo "installing $(subst ',,$(lastword $(1))) into $(VENV)"; $(PIP) $(1) || { tail -n 25 $(VENV)/install.log; echo; \
 	echo "The installation has failed with $$($(BIN)/python -V); see $(VENV)/install.log. It needs access to a package index."; \
-	echo "If a package has no wheel for this Python, install a C compiler, Rust and Python's headers (gcc, cargo, python3-dev)."; \
-	echo "Or remove $(VENV), which keeps its Python. $(OTHER_PYTHON)"; exit 1; }
+	echo "If a package has no wheel for this Python, install a C compiler and Python's headers (gcc, python3-dev)."; \
+	echo "Or remove $(VENV), which keeps its Python. $(call python_advice,$(OLDEST))"; exit 1; }
 APT_INSTALL := env DEBIAN_FRONTEND=noninteractive apt-get install -yqq --no-install-recommends
 
 SEED ?= 1
@@ -38,9 +41,9 @@ help: ## List the targets
 
 # Reinstalled only if the requirements have changed. A stamp is written last, so a failed installation is repeated.
 $(VENV)/.created: setup.cfg pyproject.toml constraints.txt
-	@python='$(PYTHON)'; test -x $(BIN)/python -a -x $(BIN)/pip || { \
+	@python='$(USER_PYTHON)'; test -x $(BIN)/python -a -x $(BIN)/pip || { \
 		$$python -c 'import sys; sys.exit(sys.version_info < (3, 14))' 2>/dev/null || \
-			{ echo "$$python is missing or too old."; echo "$(OTHER_PYTHON)"; exit 1; }; \
+			{ echo "$$python is missing or too old."; echo "$(call python_advice,$(NEWEST))"; exit 1; }; \
 		$$python -c 'import ensurepip' 2>/dev/null || \
 			{ echo "$$python lacks the module venv. On Debian and Ubuntu: sudo apt install python3-venv"; exit 1; }; \
 		$$python -m venv $(VENV); }
@@ -61,7 +64,15 @@ $(VENV)/.docs: $(VENV)/.created
 	@$(call install,--editable '.[docs]')
 	@touch $@
 
-$(VENV)/.installed: $(VENV)/.created
+# Replaces an environment that "make cluster" or "make test" has created with another Python.
+$(VENV)/.installed: setup.cfg pyproject.toml constraints.txt
+	@python='$(DEV_PYTHON)'; version='import sys; print(*sys.version_info[:2], sep=".")'; \
+		test -n "$$python" || { echo "The tools for development need Python $(OLDEST), for rocksdict."; \
+			echo "$(call python_advice,$(OLDEST))"; exit 1; }; \
+		wanted=$$($$python -c "$$version") || exit 1; \
+		test ! -x $(BIN)/python || test "$$($(BIN)/python -c "$$version")" = $$wanted || \
+			{ echo "creating $(VENV) again, with Python $$wanted for the tools for development"; $$python -m venv --clear $(VENV); }
+	@$(MAKE) --silent $(VENV)/.created PYTHON='$(DEV_PYTHON)'
 	@$(call install,--no-compile --editable '.[dev]')
 	@touch $@ $(VENV)/.product $(VENV)/.tests $(VENV)/.docs
 
@@ -103,7 +114,7 @@ acceptance: $(VENV)/.installed components .components/etcd-newest ## Run the ful
 	@$(APT_INSTALL) e2fsprogs firefox-esr gcc libc6-dev libnss3-tools postgresql qemu-system-common qemu-user wine wine64 xfsprogs >/dev/null
 	@test -d .components/image-root || tests/bootstrap_debian.sh .components/image-root
 	@test -f .components/windows/python.exe || micromamba create -qy -p "$(CURDIR)/.components/windows" \
-		--platform win-64 --override-channels -c conda-forge python=$(firstword $(PYTHONS))
+		--platform win-64 --override-channels -c conda-forge python=$(OLDEST)
 	@for version in $(PYTHONS); do tests/find_python.sh $$version >/dev/null || exit 1; done
 	@test -x .components/etcd-clients/bin/vault || micromamba create -qy -p "$(CURDIR)/.components/etcd-clients" \
 		--override-channels -c conda-forge traefik=3.7 coredns=1.8 vault=2.0
@@ -147,7 +158,7 @@ planted: $(VENV)/.installed ## Check that the simulator finds a seed for each pl
 mutants: $(VENV)/.installed ## Check that the tests detect deliberate errors (takes over an hour and can be resumed, or FLAGS="--sample 100")
 	@$(BIN)/python -m tests.tools.mutants --jobs $(JOBS) $(or $(FLAGS),--resume _trial_temp_mutants.jsonl)
 
-released: $(VENV)/.tests ## Record the last release for the tests of compatibility (FLAGS=--data if it has a new format)
+released: $(VENV)/.installed ## Record the last release for the tests of compatibility (FLAGS=--data if it has a new format)
 	@$(BIN)/python -m tests.tools.released $(FLAGS)
 
 bench: $(VENV)/.installed .components/etcd-newest ## Compare with etcd in an idle hour; needs "make components" and wrk (BENCH="--only put-1 --update")
@@ -174,7 +185,7 @@ format: $(VENV)/.installed ## Format the source
 	@$(BIN)/ruff format .
 
 upgrade: $(VENV)/.installed ## Write constraints.txt and the pins of a bundle's Python again, with the newest versions
-	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version $(firstword $(PYTHONS)) --no-annotate \
+	@echo setuptools | $(BIN)/uv pip compile --quiet --upgrade --universal --python-version $(OLDEST) --no-annotate \
 		--custom-compile-command "make upgrade" --all-extras --output-file constraints.txt setup.cfg -
 	@$(BIN)/python -m tests.tools.bundle_pins
 

@@ -30,7 +30,6 @@ MODULES = {
         "temporary_cluster",
     },
 }
-SERVER_MODULE = ("raftkv.common", "json_library")  #: imports orjson
 SHARED_CLASSIFIER = re.compile("Development Status|Framework|Programming Language|Typing")
 CLASSIFIERS = [
     "Framework :: AsyncIO",
@@ -50,7 +49,7 @@ class BuildClient(build_py):
     """Leaves out the server's modules."""
 
     def find_package_modules(self, package, package_dir):
-        found = [module for module in super().find_package_modules(package, package_dir) if module[:2] != SERVER_MODULE]
+        found = super().find_package_modules(package, package_dir)
         return [module for module in found if package not in MODULES or module[1] in MODULES[package]]
 
 

@@ -10,11 +10,11 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, Final
 
+import msgspec
 from twisted.internet.defer import Deferred, DeferredLock, maybeDeferred
 from twisted.internet.interfaces import IReactorTime
 from twisted.logger import Logger
 
-from raftkv.common.json_library import orjson
 from raftkv.errors import RaftKVError
 from raftkv.monitoring.hidden_keys import hiding_keys
 from raftkv.monitoring.line_backlog import LineBacklog
@@ -148,18 +148,17 @@ class AccessJournal:
         if not self._path:
             return
         line = self._line({**tally.document(), **fields, "result": result})
-        # A copy, because the result of orjson keeps a buffer of several times its length.
-        if not self._unwritten.add((tally.user, result), bytes(memoryview(line)), len(line)):
+        if not self._unwritten.add((tally.user, result), line, len(line)):
             self._fail("it does not keep up with the requests")
 
     def _line(self, fields: Mapping[str, object]) -> bytes:
         """Return a line of the file. If it would be too long, it has only the beginnings of its texts and lists."""
         document = {"time": time_text(self._wall_seconds()), **fields}
-        line, items = orjson.dumps(document, None, orjson.OPT_APPEND_NEWLINE), 128
+        line, items = msgspec.json.encode(document) + b"\n", 128
         while len(line) > _MAX_LINE_BYTES and items:
             items //= 2
             document = {**_shortened(document, items), "truncated": True}
-            line = orjson.dumps(document, None, orjson.OPT_APPEND_NEWLINE)
+            line = msgspec.json.encode(document) + b"\n"
         return line
 
     def tick(self) -> None:

@@ -19,6 +19,7 @@ from itertools import pairwise, takewhile
 from typing import IO, Any, Final, NamedTuple
 
 import click
+import msgspec
 
 from raftkv.cli.apply_file import values_in
 from raftkv.cli.argument_parsing import OpenedFile, check_text
@@ -30,7 +31,6 @@ from raftkv.client import Compare, Delete, Fence, Put, Record
 from raftkv.client.operations.operation import value_fields
 from raftkv.client.sync import KVClient
 from raftkv.common.file_kinds import read_input
-from raftkv.common.json_library import orjson
 from raftkv.errors import AnswerNotKept, BadRequest, Compacted, MissingRight, RaftKVError, TooLarge
 
 _ATTEMPTS: Final = 10
@@ -123,8 +123,8 @@ def _digest(value: bytes) -> str:
 def _digests_in(record: Record) -> dict[str, str]:
     """Return the digest of each applied value, by name."""
     try:
-        document = orjson.loads(record.value)
-    except orjson.JSONDecodeError:
+        document = msgspec.json.decode(record.value)
+    except msgspec.DecodeError, RecursionError:
         document = None
     match document:
         case {"sha256": dict(digests), **rest} if not rest and all(isinstance(each, str) for each in digests.values()):
@@ -179,7 +179,7 @@ class _Plan:
         revisions = {each.key: each.old.mod_revision if each.old else 0 for each in self.changes}
         revisions[self._record_key] = self.record_revision
         writes = [Delete(each.key) if each.new is None else Put(each.key, each.new) for each in self.changes]
-        writes.append(Put(self._record_key, orjson.dumps({"sha256": self._digests}, option=orjson.OPT_SORT_KEYS)))
+        writes.append(Put(self._record_key, msgspec.json.encode({"sha256": self._digests}, order="sorted")))
         compare = [Compare(key, "mod_revision", "=", revision) for key, revision in revisions.items()]
         try:
             result = client.transaction(compare=compare, success=writes, lock=lock)

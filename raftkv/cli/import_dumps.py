@@ -14,11 +14,12 @@ from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from typing import IO, Any, Final
 
+import msgspec
+
 from raftkv.cli.json_reader import JsonReader, MalformedJson
 from raftkv.cli.printing import counted, json_line
 from raftkv.client.recipes.bulk_program import parts_of_lines
 from raftkv.common.file_kinds import BEGINNING_BYTES, MAX_TEXT_BYTES, TOO_LARGE, other_kind, pieces_of
-from raftkv.common.json_library import orjson
 from raftkv.errors import BadRequest
 
 #: The last line of an export that failed, if it has no unfinished one. It is not a record, so every release refuses it.
@@ -252,10 +253,10 @@ def has_lease(line: bytes) -> bool:
 
 
 def _line_of(record: Any) -> bytes:
-    """Encode a record. orjson is much faster, but writes NaN as null, and refuses lone surrogates and huge integers."""
+    """Encode a record. msgspec is much faster, but writes NaN as null, and refuses lone surrogates."""
     if type(record) is dict and all(type(value) in (str, int) for value in record.values()):
-        with suppress(orjson.JSONEncodeError):
-            return orjson.dumps(record, option=orjson.OPT_APPEND_NEWLINE)
+        with suppress(UnicodeEncodeError):
+            return msgspec.json.encode(record) + b"\n"
     return json_line(record)
 
 

@@ -51,9 +51,11 @@ def load_engine(name: str, root: str, **limits: int) -> StorageEngine:
         from raftkv.engine.rocksdb_engine import RocksEngine
     except ImportError as error:
         package = "rocksdict" if name == "rocksdb" else name
+        advice = f"If it is missing: pip install 'raftkv[{name}]'"
+        if name == "rocksdb" and sys.version_info >= (3, 15):
+            advice = "It has no wheels for Python 3.15. Use a bundle, the image, or Python 3.14 with 'raftkv[rocksdb]'"
         raise ConfigurationError(
-            f"raft.engine: {name} needs the package {package}, which cannot be imported: {error}. "
-            f"If it is missing: pip install 'raftkv[{name}]'"
+            f"raft.engine: {name} needs the package {package}, which cannot be imported: {error}. {advice}"
         ) from error
     return RocksEngine(root, **limits)
 

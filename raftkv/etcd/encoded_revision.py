@@ -6,7 +6,8 @@ complete, and already has the framing of its transport: even a copy of a million
 
 from typing import Final
 
-from raftkv.common.json_library import orjson
+import msgspec
+
 from raftkv.etcd.etcd_calls import Response
 from raftkv.etcd.etcd_messages import MESSAGES, PREFIX_BYTES
 
@@ -38,10 +39,10 @@ class EncodedRevision:
                 self._start = len(self.pieces[-1])
                 self.pieces[-1] += bytes(PREFIX_BYTES) + _RESPONSE.encode(self._fields)
         else:
-            data = orjson.dumps([*map(_EVENT.to_json, events)])[1:-1] + b","
+            data = msgspec.json.encode([*map(_EVENT.to_json, events)])[1:-1] + b","
             if self._start is None:
                 self._start = 0
-                head = orjson.dumps(_RESPONSE.to_json(self._fields))[:-1]
+                head = msgspec.json.encode(_RESPONSE.to_json(self._fields))[:-1]
                 self.pieces.append(bytearray(b'{"result":%b,"events":[' % head))
         self.pieces[-1] += data
         self.size_bytes += len(data)

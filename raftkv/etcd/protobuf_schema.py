@@ -5,7 +5,7 @@ is faster to create. The JSON functions of the protobuf library are not used: th
 """
 
 import re
-from binascii import a2b_base64, b2a_base64
+from binascii import a2b_base64
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from enum import IntEnum
@@ -71,10 +71,6 @@ def _read_bytes(value: Any) -> bytes:
         raise _InvalidField("a string in base64") from None
 
 
-def _write_bytes(value: bytes) -> str:
-    return b2a_base64(value, newline=False).decode()
-
-
 def _integer_reader(lowest: int, highest: int) -> _Convert:
     def read(value: Any) -> int:
         # A larger float has lost digits, and could name another lease or revision.
@@ -111,7 +107,7 @@ def _enum_converters(enum: type[IntEnum]) -> tuple[_Convert, _Convert]:
 
 # For each type: the conversion from JSON, and that to JSON.
 _SCALARS: Final[dict[str, tuple[_Convert, _Convert]]] = {
-    "bytes": (_read_bytes, _write_bytes),
+    "bytes": (_read_bytes, bytes),
     "string": (_type_reader(str, "a string"), str),
     "bool": (_type_reader(bool, "true or false"), bool),
     "int64": (_integer_reader(-(2**63), 2**63 - 1), str),
@@ -218,7 +214,10 @@ class MessageType:
                 yield
 
     def to_json(self, fields: Mapping[str, Any]) -> dict[str, Any]:
-        """Return the JSON object for a message: without defaults, 64-bit numbers as strings, bytes in base64."""
+        """Return the JSON object for a message: without defaults, and with 64-bit numbers as strings.
+
+        Bytes stay bytes. msgspec writes them in base64, in half the time that it needs for the same text.
+        """
         writers = self._writers
         document = {}
         for name, value in fields.items():

@@ -11,7 +11,8 @@ from hashlib import blake2b
 from importlib.resources import files
 from typing import Final
 
-from raftkv.common.json_library import orjson
+import msgspec
+
 from raftkv.errors import NotFound
 from raftkv.interfaces import INode
 from raftkv.monitoring.alarms import ALARMS, DISK_ADVICE, SILENT_ADVICE, SLOW_ADVICE
@@ -71,7 +72,7 @@ def _read_files() -> dict[str, _File]:
     alarms = {alarm.name: {"meaning": alarm.meaning, "advice": alarm.advice} for alarm in ALARMS}
     advice = {"disk": DISK_ADVICE, "silent": SILENT_ADVICE, "slow": SLOW_ADVICE, "stuck": STUCK_ADVICE}
     for name, table in (("alarms.js", alarms), ("advice.js", advice)):
-        found[name] = _file(name, b"export default %b;\n" % orjson.dumps(table))
+        found[name] = _file(name, b"export default %b;\n" % msgspec.json.encode(table))
     return found
 
 

@@ -13,13 +13,13 @@ from http import HTTPStatus
 from itertools import chain, repeat
 from typing import Any, Final
 
+import msgspec
 from twisted.internet.defer import Deferred
 from twisted.internet.interfaces import IReactorTime
 
 from raftkv.access.overload import overload_error
 from raftkv.access.reads.range_reads import STEP_RECORDS
 from raftkv.access.reads.turn_budget import TurnBudget
-from raftkv.common.json_library import orjson
 from raftkv.config import Limits
 from raftkv.errors import Overloaded, ShuttingDown, TooLarge
 from raftkv.etcd import etcd_errors
@@ -34,7 +34,7 @@ from raftkv.kvstore.command_checks import strict_operations
 from raftkv.transport.bufferlimit import BufferLimit
 from raftkv.transport.memory_account import SHORTAGE, MemoryAccount
 from raftkv.web.http.error_responses import fail
-from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
+from raftkv.web.http.exchange import JSON, Exchange, Headers, HttpResponse, json_lines, json_response
 from raftkv.web.http.response_body import BodySource, ChunkedSource, OpenBodies, ResponseBody, StreamedResponse
 from raftkv.web.json_documents import MAX_STRUCTURE_BYTES, check_structure
 from raftkv.web.klein_app import app
@@ -164,8 +164,8 @@ class EtcdGateway:
             if len(body) > max_values:
                 check_structure(body, max(MAX_STRUCTURE_BYTES, _VALUE_BYTES * max_values), max_values=max_values)
             try:
-                requests = [method.request.from_json(orjson.loads(body))]
-            except orjson.JSONDecodeError:
+                requests = [method.request.from_json(msgspec.json.decode(body))]
+            except msgspec.DecodeError:
                 requests = [method.request.from_json(each) for each in _documents(body)]
         except TooLarge as error:
             raise etcd_error(error) from None
@@ -188,7 +188,7 @@ class EtcdGateway:
                 exchange.answer(HttpResponse(200, JSON, body))
                 return
             long_ranges = _take_long_ranges(outcome)
-            body = orjson.dumps(method.response.to_json(outcome), None, LINE)
+            body = json_lines([method.response.to_json(outcome)])
             if long_ranges:
                 size_bytes = (
                     outcome.size_bytes if isinstance(outcome, SizedResponse) else sum(map(_memory_bytes, long_ranges))
@@ -298,7 +298,7 @@ def _pieces(body: bytes, long_ranges: list[list[Response]]) -> Iterator[tuple[by
     for before, records in zip(befores, long_ranges, strict=True):
         records.reverse()
         for number, step in enumerate(_steps(map(records.pop, repeat(-1, len(records))))):
-            yield (b"," if number else before) + orjson.dumps([*map(to_json, step)])[1:-1], _memory_bytes(step)
+            yield (b"," if number else before) + msgspec.json.encode([*map(to_json, step)])[1:-1], _memory_bytes(step)
     yield end, 0
 
 
@@ -423,7 +423,7 @@ class _JsonLines(BodySource):
         self.end(etcd_error(ShuttingDown()))
 
     def _write(self, document: object) -> None:
-        self._unsent.append(orjson.dumps(document, None, LINE))
+        self._unsent.append(json_lines([document]))
         if not self._exchange.is_answered:
             self._exchange.stream(StreamedResponse(200, _STREAM_HEADERS, self, buffer_bytes=self._buffer_bytes))
         self._flush()

@@ -9,9 +9,9 @@ from functools import lru_cache
 from itertools import batched, pairwise
 from typing import Final
 
+import msgspec
 from twisted.internet.interfaces import IDelayedCall, IReactorTime
 
-from raftkv.common.json_library import orjson
 from raftkv.common.key_text import key_fields
 from raftkv.errors import Compacted, Forbidden, Overflow, RaftKVError, Unauthenticated
 from raftkv.interfaces import Record
@@ -134,7 +134,7 @@ class EventStream(BodySource):
 
     def members_changed(self, members_id: str) -> None:
         """Send the new value of ``X-Raft-Members``."""
-        self._write(b"event: members\ndata: %b\n\n" % orjson.dumps({"id": members_id}))
+        self._write(b"event: members\ndata: %b\n\n" % msgspec.json.encode({"id": members_id}))
 
     # -- WatchReceiver ------------------------------------------------------------------------------------------------
 
@@ -178,7 +178,7 @@ class EventStream(BodySource):
             self._write(overflow_text(error.revision))
         elif isinstance(error, (Unauthenticated, Forbidden)):
             self._write(
-                b"event: unauthorized\ndata: %b\n\n" % orjson.dumps({"code": error.code, "message": str(error)})
+                b"event: unauthorized\ndata: %b\n\n" % msgspec.json.encode({"code": error.code, "message": str(error)})
             )
         # After any other error, the client resumes from its last event, on this or another node.
         self._finish()
@@ -257,7 +257,7 @@ def event_json(event: WatchEvent, *, with_previous: bool) -> bytes:
         forms = event.forms = {}
     form = forms.get(key)
     if form is None:
-        form = forms[key] = orjson.dumps(_document(event, with_previous=with_previous))
+        form = forms[key] = msgspec.json.encode(_document(event, with_previous=with_previous))
     return form
 
 

@@ -6,11 +6,17 @@ Each error names the field, and what was expected.
 import base64
 import binascii
 import json
+import math
+import re
 from codecs import BOM_UTF8
+from collections import Counter
 from collections.abc import Collection
+from contextlib import suppress
+from itertools import chain
 from typing import Any, Final
 
-from raftkv.common.json_library import orjson
+import msgspec
+
 from raftkv.common.key_text import key_fields
 from raftkv.config import Limits
 from raftkv.errors import BadRequest, TooLarge
@@ -19,9 +25,14 @@ from raftkv.kvstore.command_checks import checked_key, checked_ttl_ms, checked_v
 from raftkv.web.request_parameters import LARGEST_INTEGER
 
 MAX_STRUCTURE_BYTES: Final = 256 * 1024  #: of a document, outside of its strings
+MAX_NESTING: Final = 1024  #: levels of lists and objects
 
 _BACKSLASH: Final = ord("\\")  # found five times as fast as bytes of length 1
 _SHOWN_CHARACTERS: Final = 40  # of malformed JSON, in messages
+_TOKEN: Final = re.compile(
+    r'(?P<string>"(?:[^"\\]++|\\.)*+")|(?P<number>[0-9][0-9.eE+-]*|NaN|Infinity)|(?P<opening>[\[{])|(?P<closing>[]}])'
+)
+_SURROGATE: Final = re.compile(r"[\ud800-\udfff]")
 
 
 def json_object(body: bytes, allowed: Collection[str], *, is_secret: bool = False) -> dict[str, Any]:
@@ -38,30 +49,84 @@ def json_object(body: bytes, allowed: Collection[str], *, is_secret: bool = Fals
     if len(body) > MAX_STRUCTURE_BYTES:
         check_structure(body)
     try:
-        document = orjson.loads(body)
-    except orjson.JSONDecodeError as error:
-        if is_secret:
-            raise BadRequest(f"body: malformed JSON at character {error.pos}") from None
-        raise _malformed(body, error) from None
-    if type(document) is not dict:
-        raise BadRequest(f"body: expected a JSON object, found {kind_of(document)}")
-    _refuse_repeated_names(body, document)
+        document: dict[str, Any] = msgspec.json.decode(body)
+        if type(document) is not dict:
+            raise BadRequest(f"body: expected a JSON object, found {kind_of(document)}")
+        # If fields with strings account for all quotes, the parser has dropped none. This covers nearly all requests,
+        # in a seventh of the time of parsing them again.
+        if _BACKSLASH in body or body.count(b'"') != 4 * len(document) or not {*map(type, document.values())} <= {str}:
+            del document
+            document = _STRICT_DECODER.decode(body.decode())
+            if len(body) > 2 * MAX_NESTING and _is_too_deep(document):
+                raise _malformed(body, is_secret=is_secret)
+    except msgspec.DecodeError, RecursionError, OverflowError:
+        raise _malformed(body, is_secret=is_secret) from None
     refuse_unknown(document, allowed)
     return document
 
 
-def _malformed(body: bytes, error: orjson.JSONDecodeError) -> BadRequest:
+def _unique_fields(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
+    """Reject an object with a repeated name, since parsers disagree on which of the two counts."""
+    fields = dict(pairs)
+    if len(fields) < len(pairs):
+        ((name, _),) = Counter(name for name, _ in pairs).most_common(1)
+        raise BadRequest(f"body: field {name[:80]!r} is given more than once")
+    return fields
+
+
+def _bounded_integer(digits: str) -> int | float:
+    """Return an integer beyond 64 bits as a float, since messages between nodes cannot carry it."""
+    number = int(digits)
+    return number if -(2**63) <= number < 2**64 else float(number)
+
+
+_STRICT_DECODER: Final = json.JSONDecoder(object_pairs_hook=_unique_fields, parse_int=_bounded_integer)
+
+
+def _is_too_deep(document: object) -> bool:
+    level: list[Any] = [document]
+    for _ in range(MAX_NESTING):
+        values = chain.from_iterable([each.values() if type(each) is dict else each for each in level])
+        if not (level := [value for value in values if type(value) is dict or type(value) is list]):
+            return False
+    return True
+
+
+def _malformed(body: bytes, *, is_secret: bool) -> BadRequest:
     """Return an error that says what is wrong with a body, and where."""
     try:
         text = body.decode("utf-8")
     except UnicodeDecodeError as undecodable:
-        place = undecodable.start
-        return BadRequest(f"body: not UTF-8 at byte {place}: found 0x{body[place]:02X}; JSON is always UTF-8")
+        found = "" if is_secret else f": found 0x{body[undecodable.start]:02X}"
+        return BadRequest(f"body: not UTF-8 at byte {undecodable.start}{found}; JSON is always UTF-8")
+    error = _located_error(text)
+    if is_secret:
+        return BadRequest(f"body: malformed JSON at character {error.pos}")
     end = error.pos + _SHOWN_CHARACTERS
     found = repr(text[error.pos : end]) + ("…" if end < len(text) else "")
     if text.lstrip()[:1] not in ("{", "["):  # a form, or JSON whose quotes were removed by a shell
         return BadRequest(f"body: expected a JSON object, which starts with {{, found {found}")
     return BadRequest(f"body: malformed JSON: {error}, found {found}")
+
+
+def _located_error(text: str) -> json.JSONDecodeError:
+    """Return the error in a refused document. Those of msgspec have no line, and some have no place at all."""
+    try:
+        with suppress(RecursionError):
+            json.loads(text, parse_int=str)
+    except json.JSONDecodeError as error:
+        return error
+    depth = place = 0
+    for token in _TOKEN.finditer(text):  # for the faults that the standard library accepts
+        place = token.start()
+        if token["string"] and _SURROGATE.search(json.loads(token["string"])):
+            return json.JSONDecodeError("Unpaired surrogate in string", text, place)
+        if token["number"] and not math.isfinite(float(token["number"])):
+            return json.JSONDecodeError("Number out of range", text, place)
+        depth += bool(token["opening"]) - bool(token["closing"])
+        if depth > MAX_NESTING:
+            break
+    return json.JSONDecodeError(f"Nested more than {MAX_NESTING} levels deep", text, place)
 
 
 def refuse_unknown(document: dict[str, Any], allowed: Collection[str], where: str = "body") -> None:
@@ -91,26 +156,6 @@ def check_structure(body: bytes, max_bytes: int = MAX_STRUCTURE_BYTES, *, max_va
         raise TooLarge(f"body: more than {max_bytes} bytes outside of its strings")
     if max_values and sum(map(structure.count, b",[{")) > max_values:
         raise TooLarge(f"body: more than {max_values} values")
-
-
-def _refuse_repeated_names(body: bytes, document: dict[str, Any]) -> None:
-    """Reject objects with a repeated name, at any depth, since parsers disagree on which of the two counts."""
-    if _BACKSLASH not in body and body.count(b'"') == 4 * len(document) and {*map(type, document.values())} <= {str}:
-        # The remaining fields account for all quotes, so the parser has dropped none. This covers nearly all requests,
-        # in a seventh of the time of parsing them again.
-        return
-    try:
-        json.loads(body, object_pairs_hook=_check_names, parse_int=str, parse_float=str)
-    except RecursionError:
-        raise BadRequest("body: nested too deeply") from None
-
-
-def _check_names(pairs: list[tuple[str, Any]]) -> None:
-    names = set()
-    for name, _ in pairs:
-        if name in names:
-            raise BadRequest(f"body: field {name[:80]!r} is given more than once")
-        names.add(name)
 
 
 # -- fields -----------------------------------------------------------------------------------------------------------

@@ -4,7 +4,6 @@ from collections.abc import Callable
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from raftkv.common.json_library import orjson
 from raftkv.common.key_text import key_fields
 from raftkv.errors import BadRequest, KeyNotFound, PreconditionFailed
 from raftkv.interfaces import Command, Record, Result
@@ -19,7 +18,7 @@ from raftkv.web.conditional_requests import (
     refuse_conditions,
     tag_is_listed,
 )
-from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, Exchange, Headers, HttpResponse
+from raftkv.web.http.exchange import JSON, JSON_TYPE, Exchange, Headers, HttpResponse, json_lines
 from raftkv.web.json_documents import (
     json_object,
     key_field,
@@ -57,7 +56,7 @@ _LOWEST_INTEGER: Final = -(2**63)
 
 
 class KeyRoutes:
-    """Serves single keys. The responses use ``orjson`` directly: one more call would cost 1 % of a request."""
+    """Serves single keys. The responses avoid ``json_response``: one more call would cost 1 % of a request."""
 
     def __init__(self, store: StoreAccess) -> None:
         self._store = store
@@ -231,7 +230,7 @@ class KeyRoutes:
 
 
 def _plain_response(exchange: Exchange, key: bytes, record: Record) -> HttpResponse:
-    return HttpResponse(200, JSON, orjson.dumps(record_document(key, record), None, LINE))
+    return HttpResponse(200, JSON, json_lines([record_document(key, record)]))
 
 
 def _tagged_response(exchange: Exchange, key: bytes, record: Record) -> HttpResponse:
@@ -248,7 +247,7 @@ def _tagged_response(exchange: Exchange, key: bytes, record: Record) -> HttpResp
         return HttpResponse(304, validators, b"")
     if is_raw:
         return HttpResponse(200, RAW_HEADERS + validators, record[0])
-    return HttpResponse(200, JSON_TYPE + validators, orjson.dumps(record_document(key, record), None, LINE))
+    return HttpResponse(200, JSON_TYPE + validators, json_lines([record_document(key, record)]))
 
 
 def _set_response(key: bytes, result: Result) -> HttpResponse:
@@ -256,16 +255,16 @@ def _set_response(key: bytes, result: Result) -> HttpResponse:
     document["revision"] = result[1]
     if len(result) > 2:
         document["lease"] = result[2]  # created for this key, because of its ttl
-    return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))
+    return HttpResponse(200, JSON, json_lines([document]))
 
 
 def _delete_response(key: bytes, result: Result) -> HttpResponse:
     document = {**key_fields(key), "deleted": bool(result[2]), "revision": result[1]}
-    return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))
+    return HttpResponse(200, JSON, json_lines([document]))
 
 
 def _increment_response(key: bytes, result: Result) -> HttpResponse:
     document = {**key_fields(key), "value": result[2], "revision": result[1]}
     if len(result) > 3 and result[3]:
         document["lease"] = result[3]
-    return HttpResponse(200, JSON, orjson.dumps(document, None, LINE))
+    return HttpResponse(200, JSON, json_lines([document]))

@@ -12,7 +12,6 @@ from typing import Final
 from raftkv.access.caller_access import Access
 from raftkv.access.credentials import Credentials
 from raftkv.access.overload import overload_error
-from raftkv.common.json_library import orjson
 from raftkv.errors import KeyNotFound, RaftKVError
 from raftkv.interfaces import Command, Consistency, Result
 from raftkv.kvstore.callers import DEFAULT_NAMESPACE
@@ -22,7 +21,16 @@ from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.combined_puts import AfterEvents, CombinedPuts
 from raftkv.web.host_check import is_from_browser
 from raftkv.web.http.error_responses import fail
-from raftkv.web.http.exchange import JSON, JSON_TYPE, LINE, STATUS_LINES, Exchange, Headers, HttpResponse, header_lines
+from raftkv.web.http.exchange import (
+    JSON,
+    JSON_TYPE,
+    STATUS_LINES,
+    Exchange,
+    Headers,
+    HttpResponse,
+    header_lines,
+    json_lines,
+)
 from raftkv.web.http.response_body import StreamedResponse
 from raftkv.web.http_api import Api
 from raftkv.web.json_documents import record_document
@@ -75,7 +83,7 @@ class PlainPuts(CombinedPuts[_Request]):
             try:
                 if result[0] != OK:
                     raise_refusal(command, result)
-                body = orjson.dumps({"key": text, "revision": result[1]}, None, LINE)
+                body = json_lines([{"key": text, "revision": result[1]}])
                 record(KEY_ROUTE, b"PUT", 200, now - started)
                 if started < slow_before:
                     access.report_slow(f"PUT {KEY_ROUTE}", key, 200, size_bytes + len(body), now - started)
@@ -182,7 +190,7 @@ class PlainKeys:
             if record is None:
                 raise KeyNotFound(key)
             is_raw = self._is_raw
-            body = record[0] if is_raw else orjson.dumps(record_document(key, record), None, LINE)
+            body = record[0] if is_raw else json_lines([record_document(key, record)])
             seconds = api.seconds() - started
             api.metrics.record(KEY_ROUTE, b"GET", 200, seconds)
             if seconds > api.limits.slow_request_seconds:

@@ -9,19 +9,19 @@ from collections.abc import Callable, Generator, Iterator
 from functools import partial
 from typing import Final
 
+import msgspec
 from twisted.internet.defer import Deferred
 
 from raftkv.access.reads.continue_tokens import ContinueTokens
 from raftkv.access.reads.range_reads import STEP_BYTES, RangePosition, RangeQuery, RangeReads, RangeRequest, RangeSteps
 from raftkv.access.reads.turn_budget import TurnBudget
-from raftkv.common.json_library import orjson
 from raftkv.common.key_text import base64_text, escaped_key, is_text
 from raftkv.errors import BadRequest, RaftKVError
 from raftkv.interfaces import Result
 from raftkv.kvstore import commands
 from raftkv.kvstore.read_results import RangePage
 from raftkv.web.http.error_responses import fail
-from raftkv.web.http.exchange import JSON, LINE, Exchange, Headers, HttpResponse, json_response
+from raftkv.web.http.exchange import JSON, Exchange, Headers, HttpResponse, json_lines, json_response
 from raftkv.web.http.response_body import ChunkedSource, StreamedResponse
 from raftkv.web.json_documents import record_document
 from raftkv.web.key_routes import KeyRoutes
@@ -242,7 +242,7 @@ class RangeDocument:
                 out.append(b'],"folders_base64":[')
                 yield from self._list(_folders_in_base64, out)
         token = None if place is None else self._seal(RangePosition(self._steps.revision, count, place))
-        ending = orjson.dumps({"count": count, "continue": token, "revision": self._steps.revision}, None, LINE)
+        ending = json_lines([{"count": count, "continue": token, "revision": self._steps.revision}])
         out += (b"],", ending[1:])
         self.is_done = True
         yield _taken(out)
@@ -251,7 +251,7 @@ class RangeDocument:
         """Yield the document for ``count_only``."""
         count = yield from self._steps.counted()
         self.is_done = True
-        yield orjson.dumps({"count": count, "revision": self._steps.revision}, None, LINE)
+        yield json_lines([{"count": count, "revision": self._steps.revision}])
 
     def _list(self, render: _Render, out: list[bytes]) -> Generator[bytes, None, bytes | None]:
         """Add the records, or the folders, to ``out``, and yield and clear its content after each page.
@@ -279,7 +279,7 @@ class RangeDocument:
     def _folders(self, page: RangePage, request: RangeRequest) -> bytes:
         """Return the folders of a page as the elements of a JSON list."""
         self._has_binary_folder |= not is_text(b"/".join(page.folders))
-        return orjson.dumps(list(map(escaped_key, page.folders)))[1:-1]
+        return msgspec.json.encode(list(map(escaped_key, page.folders)))[1:-1]
 
 
 _Render = Callable[[RangePage, RangeRequest], bytes]
@@ -295,8 +295,8 @@ def _taken(parts: list[bytes]) -> bytes:
 def _records(page: RangePage, request: RangeRequest) -> bytes:
     """Return the records of a page as the elements of a JSON list."""
     documents = [record_document(key, record, with_value=not request.keys_only) for key, record in page.items]
-    return orjson.dumps(documents)[1:-1]
+    return msgspec.json.encode(documents)[1:-1]
 
 
 def _folders_in_base64(page: RangePage, request: RangeRequest) -> bytes:
-    return orjson.dumps(list(map(base64_text, page.folders)))[1:-1]
+    return msgspec.json.encode(list(map(base64_text, page.folders)))[1:-1]

@@ -9,9 +9,10 @@ from collections.abc import Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
+import msgspec
+
 from raftkv.access.reads.continue_tokens import ContinueTokens
 from raftkv.access.reads.range_reads import RangePosition, RangeRequest
-from raftkv.common.json_library import orjson
 from raftkv.common.key_text import key_fields
 from raftkv.errors import BadRequest, RaftKVError, TooLarge
 from raftkv.interfaces import Command, Result
@@ -336,7 +337,8 @@ class TransactionRoutes:
         token = None if place is None else self._tokens.seal(request.identity(), position)
         listed = [record_document(key, record, with_value=not keys_only) for key, record in found]
         # Encoded at once, since the documents of all ranges together would take ten times the size of small records.
-        return {"kvs": orjson.Fragment(orjson.dumps(listed)), "count": count, "continue": token, "revision": revision}
+        encoded = msgspec.Raw(msgspec.json.encode(listed))
+        return {"kvs": encoded, "count": count, "continue": token, "revision": revision}
 
 
 def _word(fields: _Fields, name: str, known: dict[str, Any], where: str) -> str:

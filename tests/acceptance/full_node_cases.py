@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterator
 from dataclasses import KW_ONLY, dataclass, field, replace
 from typing import Any
 
-import orjson
+import msgspec
 from twisted.internet.task import Clock
 
 import raftkv.web.http_api  # noqa: F401  # declares the routes
@@ -151,7 +151,7 @@ def revisions_of_events(connection: Connection) -> Iterator[int]:
     if type(connection) is HttpConnection:
         for line in connection.lines():
             if line.startswith((b'data: {"type":"put"', b'data: {"type":"delete"')):
-                yield orjson.loads(line[6:])["kv"]["mod_revision"]
+                yield msgspec.json.decode(line[6:])["kv"]["mod_revision"]
     else:
         for response in connection.parts():
             yield from (event.kv.mod_revision for event in response.events)
@@ -337,7 +337,7 @@ FLOODS = (
     Case("PUT /v1/kv/{key}", {"key": "large", "body": LARGE}, "large", refusal=FULL),
     Case(
         "POST /v1/txn",
-        {"body": orjson.dumps({"compare": [_HTTP_CONDITION], "success": [{"op": "delete", "key": "absent"}]})},
+        {"body": msgspec.json.encode({"compare": [_HTTP_CONDITION], "success": [{"op": "delete", "key": "absent"}]})},
         "large condition",
     ),
     *with_gateway(

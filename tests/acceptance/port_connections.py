@@ -8,7 +8,7 @@ from typing import Any
 from urllib.parse import unquote
 
 import msgpack
-import orjson
+import msgspec
 from h2 import events
 from h2.connection import H2Connection
 from h2.settings import SettingCodes
@@ -89,7 +89,7 @@ class HttpConnection(Connection):
 
     def send(self, request: Mapping[str, Any]) -> None:
         body = request.get("body", b"")
-        body = body if isinstance(body, bytes) else orjson.dumps(body)
+        body = body if isinstance(body, bytes) else msgspec.json.encode(body)
         query = [
             f"{name}={value}" for name, value in request.items() if f"{{{name}}}" not in f"{self.operation}{{body}}"
         ]
@@ -121,7 +121,7 @@ class HttpConnection(Connection):
 
     def ask(self, request: Mapping[str, Any]) -> Any:
         self.send(request)
-        return orjson.loads(b"".join(self.parts()))
+        return msgspec.json.decode(b"".join(self.parts()))
 
 
 class GatewayConnection(HttpConnection):
@@ -137,7 +137,7 @@ class GatewayConnection(HttpConnection):
         super().send({"body": self._method.request.to_json(request)})
 
     def parts(self) -> Iterator[Any]:
-        for document in map(orjson.loads, self.lines()):
+        for document in map(msgspec.json.decode, self.lines()):
             if "error" in document:
                 raise Refused(document["error"])
             yield self._method.response.from_json(document.get("result", document))

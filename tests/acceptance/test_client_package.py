@@ -74,7 +74,7 @@ def test_job(raftkv_env):
             assert sizes.get(timeout=60) == 50
         assert client.get("shop/mailer") != "0"
 """
-SERVER_LIBRARY = re.compile(rb"import (orjson|h11)|json_library")
+SERVER_LIBRARY = re.compile(rb"import (orjson|h11)")
 NATIVE_IMPORT = "from raftkv.client import NativeClient"
 PYTEST_WITH_NODE = ("-Bm", "pytest", "-c", os.devnull, "--rootdir=.", "-oraftkv_session=true")
 UV = (sys.executable, "-m", "uv")

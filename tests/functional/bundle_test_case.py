@@ -51,7 +51,7 @@ class BundleTestCase(FunctionalTestCase):
             for pid in Path(f"/proc/{node.process.pid}/task/{node.process.pid}/children").read_text().split():
                 if "raftkv.daemon.workers" in Path(f"/proc/{pid}/cmdline").read_text():
                     maps = Path(f"/proc/{pid}/maps").read_text()
-                    return maps if "orjson" in maps else None
+                    return maps if "msgspec" in maps else None
             return None
 
         return self.wait_until(find, "a worker")

@@ -49,7 +49,7 @@ class EngineTests(EngineNodesTestCase):
         (self.folder / f"{self.package}.py").write_text("raise ImportError('libstdc++.so.6: no such file')")
         node = self.make_node(engine=self.engine)
         done = self.run_twistd("-n", "raftkv", f"--config={node.path}", first_path=str(self.folder))
-        self.assert_refused(done, "libstdc++.so.6: no such file", f"pip install 'raftkv[{self.engine}]'")
+        self.assert_refused(done, "libstdc++.so.6: no such file", f"'raftkv[{self.engine}]'")
 
 
 class LmdbEngineTests(EngineTests):

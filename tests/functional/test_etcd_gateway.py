@@ -4,6 +4,8 @@ import subprocess
 import sys
 from random import Random
 
+import msgspec
+
 from tests import marks
 from tests.functional.canaries import PASSWORD
 from tests.functional.processes import FunctionalTestCase, Node, environment, require_package
@@ -26,7 +28,7 @@ class GatewayTests(FunctionalTestCase):
         requests = RandomRequests(Random(1), model)
         for _ in range(400):
             name, request = requests.draw()
-            path, document = BY_NAME[name].gateway_paths[0], BY_NAME[name].request.to_json(request)
+            path, document = BY_NAME[name].gateway_paths[0], msgspec.to_builtins(BY_NAME[name].request.to_json(request))
             ours, theirs = (each.request("POST", path, document) for each in (self.node, etcd))
             expected = model.apply(name, request)
             self.assertEqual(comparable(theirs.json), expected, f"etcd: {name} {request}")

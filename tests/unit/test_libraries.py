@@ -11,25 +11,23 @@ from twisted.trial.unittest import SynchronousTestCase
 
 from tests.functional.processes import ROOT, require_engine
 
-INTERRUPTED_IMPORT = """
-import sys
-
-class Interrupt:
-    def find_spec(self, name, path, target):
-        if "orjson" in sys.modules and "orjson.orjson" not in sys.modules and name != "orjson.orjson":
-            raise KeyboardInterrupt
-        if "orjson.orjson" in sys.modules and not hasattr(sys.modules["orjson"], "dumps"):
-            raise KeyboardInterrupt
-
-sys.meta_path.insert(0, Interrupt())
-import raftkv.common.json_library
-"""
 ROUTED_KEY = """
 from twisted.internet.task import Clock
 from tests.support.fake_node import FakeNode, ports_of
 
 app = ports_of(FakeNode(), Clock(), etcd_api=False).api.app
 print(app.renamed_map.bind("").match("/v1/kv/a/b"))
+"""
+MISSING_ENGINE = """
+import sys
+from raftkv.engine.engine_directory import load_engine
+from raftkv.errors import ConfigurationError
+
+sys.modules["rocksdict"], sys.version_info = None, (3, int(sys.argv[1]))
+try:
+    load_engine("rocksdb", "data")
+except ConfigurationError as error:
+    print(error)
 """
 WRITTEN_TABLE = """
 import sys
@@ -50,9 +48,10 @@ class LibraryTests(SynchronousTestCase):
         self.assertEqual(done.returncode, 0, done.stderr)
         return done.stdout
 
-    def test_interrupted_orjson(self) -> None:
-        """While orjson initializes, it loads no module: it would crash if Ctrl-C interrupted that."""
-        self.assertEqual(self.output_of(INTERRUPTED_IMPORT), "")
+    def test_missing_rocksdict(self) -> None:
+        """The error recommends pip only with a Python for which rocksdict has wheels."""
+        self.assertIn("If it is missing: pip install 'raftkv[rocksdb]'", self.output_of(MISSING_ENGINE, "14"))
+        self.assertIn("no wheels for Python 3.15. Use a bundle", self.output_of(MISSING_ENGINE, "15"))
 
     def test_private_names_of_klein(self) -> None:
         """Requests are routed by a Klein that has renamed its private URL map."""

@@ -39,7 +39,7 @@ class PackagingTests(SynchronousTestCase):
     def fake_python(self, name: str, version: tuple[int, int], *, has_venv: bool = True) -> None:
         """Add a Python to the path of :meth:`make`. Its pip fails."""
         changes = f"import sys; sys.version_info = {version}; sys.modules['ensurepip'] = {'sys' if has_venv else None}"
-        script = f"""[ "$1" = -c ] && exec '{sys.executable}' -IS -c "{changes}; $2"; echo no wheel of orjson; exit 1"""
+        script = f"""[ "$1" = -c ] && exec '{sys.executable}' -IS -c "{changes}; $2"; echo no wheel of crc32c; exit 1"""
         (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
         (self.programs / name).chmod(0o755)
 
@@ -68,11 +68,27 @@ class PackagingTests(SynchronousTestCase):
         self.fake_python("python3.15", (3, 15))
         self.assertIn("python='python3.15'", " ".join(self.make("--dry-run", "cluster")))
 
+    def test_newest_python_first(self) -> None:
+        """``make cluster`` and ``make test`` prefer Python 3.15, and ``make lint`` takes 3.14."""
+        self.fake_python("python3.14", (3, 14))
+        self.fake_python("python3.15", (3, 15))
+        for target, python in (("cluster", "python3.15"), ("test", "python3.15"), ("lint", "python3.14")):
+            self.assertEqual({*re.findall("python='(.*?)'", " ".join(self.make("--dry-run", target)))}, {python})
+
+    def test_tools_replace_environment(self) -> None:
+        """``make lint`` replaces an environment of Python 3.15 if it finds 3.14, and keeps one of 3.14."""
+        self.fake_python("python", (3, 15))
+        self.assertIn("Install Python 3.14", self.make("lint", f"BIN={self.programs}")[-1])
+        self.fake_python("python3.14", (3, 14))
+        self.assertIn("again, with Python 3.14", self.make("lint", f"BIN={self.programs}")[0])
+        self.fake_python("python", (3, 14))
+        self.assertNotIn("again, with", " ".join(self.make("lint", f"BIN={self.programs}")))
+
     def test_advice(self) -> None:
         """Without a usable Python, the last lines of ``make`` say what to install."""
-        self.assertIn("Install Python 3.14", self.make("cluster")[-1])
+        self.assertIn("Install Python 3.15", self.make("cluster")[-1])
         self.fake_python("python3", (3, 13))
-        self.assertIn("Install Python 3.14", self.make("cluster")[-1])
+        self.assertIn("Install Python 3.15", self.make("cluster")[-1])
         self.fake_python("python3", (3, 14), has_venv=False)
         self.assertIn("apt install python3-venv", self.make("cluster")[-1])
 
@@ -81,8 +97,8 @@ class PackagingTests(SynchronousTestCase):
         self.fake_python("python", (3, 15))
         self.fake_python("pip", (3, 15))
         lines = self.make("cluster", f"BIN={self.programs}")
-        self.assertIn("no wheel of orjson", lines)
-        self.assertIn("install a C compiler, Rust", lines[-2])
+        self.assertIn("no wheel of crc32c", lines)
+        self.assertIn("install a C compiler", lines[-2])
         self.assertRegex(lines[-1], r"^Or remove /.*Install Python 3\.14")
 
     def test_constraints(self) -> None:

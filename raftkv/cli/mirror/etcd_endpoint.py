@@ -15,10 +15,11 @@ from pathlib import Path
 from typing import Any, Final, Protocol
 from urllib.parse import urlsplit
 
+import msgspec
+
 from raftkv.common.dialing.host_names import NEW_OWNER, Dialing
 from raftkv.common.dialing.socket_race import connect_socket
 from raftkv.common.host_port import join_address
-from raftkv.common.json_library import orjson
 from raftkv.common.tls import ClientTls, pending_alert, server_name
 from raftkv.etcd.etcd_errors import (
     CANCELLED,
@@ -286,17 +287,18 @@ class _GatewayChannel:
         headers = {"Content-Type": "application/json", "Grpc-Metadata-Hasleader": "true"}
         if token:
             headers["Authorization"] = token
-        connection.request("POST", method.gateway_paths[0], orjson.dumps(method.request.to_json(request)), headers)
+        body = msgspec.json.encode(method.request.to_json(request))
+        connection.request("POST", method.gateway_paths[0], body, headers)
 
     def _decode(self, method: EtcdMethod, body: bytes) -> Any:
         try:
-            document = orjson.loads(body)
+            document = msgspec.json.decode(body)
             response = document.get("result", document)
             if "header" in response:
                 return method.response.from_json(response)
             error = document["error"] if isinstance(document.get("error"), dict) else document
             code, message = int(error.get("grpc_code") or error["code"]), error["message"]
-        except ValueError, LookupError, TypeError, AttributeError:
+        except ValueError, LookupError, TypeError, AttributeError, RecursionError:
             raise _NoGateway(UNAVAILABLE, f"{self._url}: expected etcd's JSON, got {body[:200]!r}") from None
         raise EndpointError(code, f"{self._url}: {message}")
 

@@ -11,8 +11,9 @@ from itertools import groupby
 from operator import itemgetter
 from typing import Any, Final
 
+import msgspec
+
 from raftkv.cli.mirror.etcd_endpoint import EndpointError, EtcdEndpoint
-from raftkv.common.json_library import orjson
 
 CHECKPOINT_PREFIX: Final = b"raftkv-mirror/"
 MAX_DIFFERENCES: Final = 10  #: that a comparison reports
@@ -56,7 +57,7 @@ class MirrorCheckpoint:
 
     def encode(self) -> bytes:
         """Return the stored form."""
-        return orjson.dumps(self)
+        return msgspec.json.encode(self)
 
     @property
     def lease_salt(self) -> str:
@@ -173,8 +174,8 @@ class MirroredRange:
         if not found.kvs:
             return MirrorCheckpoint(), 0, found.header
         try:
-            return MirrorCheckpoint(**orjson.loads(found.kvs[0].value)), found.kvs[0].mod_revision, found.header
-        except ValueError, TypeError:
+            return MirrorCheckpoint(**msgspec.json.decode(found.kvs[0].value)), found.kvs[0].mod_revision, found.header
+        except ValueError, TypeError, RecursionError:
             key = quoted_key(self.checkpoint_key)
             raise MirrorError(f"{key} in the destination is malformed; set it to {{}} to copy again") from None
 

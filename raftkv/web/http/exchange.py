@@ -9,10 +9,10 @@ from email.utils import formatdate
 from http import HTTPStatus
 from typing import Final, NamedTuple
 
+import msgspec
 from twisted.logger import Logger
 
 from raftkv.access.caller_access import Access
-from raftkv.common.json_library import orjson
 from raftkv.interfaces import INode, Leadership
 from raftkv.transport.connection_facts import ConnectionFacts
 from raftkv.web.http.response_body import StreamedResponse
@@ -22,7 +22,8 @@ Headers = tuple[tuple[bytes, bytes], ...]
 NO_STORE: Final = (b"Cache-Control", b"no-store")  #: forbids caches to reuse a response
 JSON_TYPE: Final[Headers] = ((b"Content-Type", b"application/json"),)
 JSON: Final[Headers] = (*JSON_TYPE, NO_STORE)  #: headers of most responses, errors included
-LINE: Final = orjson.OPT_APPEND_NEWLINE  #: option of orjson for all responses, so that a terminal stays readable
+#: Encodes a list of documents, each with a newline. Every response ends with one, so that a terminal stays readable.
+json_lines: Final = msgspec.json.Encoder().encode_lines
 
 READING_METHODS: Final = frozenset({b"GET", b"HEAD", b"OPTIONS"})  #: methods that change nothing (RFC 9110, 9.2.1)
 REASONS: Final = {status.value: status.phrase.encode("ascii") for status in HTTPStatus}
@@ -46,7 +47,7 @@ class HttpResponse(NamedTuple):
 
 def json_response(document: object, status: int = 200) -> HttpResponse:
     """Return a response with a JSON document, which no cache may keep."""
-    return HttpResponse(status, JSON, orjson.dumps(document, None, LINE))
+    return HttpResponse(status, JSON, json_lines([document]))
 
 
 class ExchangeObserver:

@@ -7,6 +7,7 @@ import json
 from collections.abc import Callable
 from typing import Any, Final
 
+import msgspec
 from twisted.internet.defer import Deferred
 
 from raftkv.errors import Compacted, FutureRevision, OutcomeUnknown, Overloaded
@@ -87,7 +88,7 @@ def _call(name: str, fields: dict[str, Any], result_of: Callable[[Any], Any], ga
 
 
 async def _by_gateway(node: NodeConnections, method: EtcdMethod, fields: dict[str, Any]) -> Any:
-    body = json.dumps(method.request.to_json(fields)).encode()
+    body = json.dumps(msgspec.to_builtins(method.request.to_json(fields))).encode()
     status, document = await node.http().request(f"POST {method.gateway_paths[0]}", (), body)
     if status != 200:
         raise EtcdError(document["code"], document["message"])

@@ -12,7 +12,7 @@ from typing import Any
 from unittest import SkipTest
 
 from tests.functional.cluster_test_case import ClusterTestCase
-from tests.functional.processes import ROOT, Node, free_port
+from tests.functional.processes import ROOT, Node, free_port, require_package
 from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
 
 
@@ -22,6 +22,7 @@ def released_program(revision: str = NEWEST_RELEASE, paths: tuple[str, ...] = ("
 
     :param paths: the parts of the source; empty for all.
     """
+    require_package("orjson")  # for 0.13.0 and older
     command = ["git", "archive", COMMITS.get(revision, revision), *paths]
     archive = shutil.which("git") and subprocess.run(command, cwd=ROOT, capture_output=True, check=False)
     if not archive or archive.returncode:

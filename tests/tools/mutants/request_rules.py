@@ -4,11 +4,13 @@ from tests.tools.mutants.mutant import Edit, Mutant
 
 ACCESS = "raftkv/access/caller_access.py"
 CALL_BATCHES = "raftkv/etcd/call_batches.py"
+DOCUMENTS = "raftkv/web/json_documents.py"
 KEY_BATCHES = "raftkv/daemon/workers/key_batches.py"
 PLAIN_KEYS = "raftkv/web/plain_keys.py"
 PROPOSALS = "raftkv/server/requests/proposals.py"
 RPC = "raftkv/protocols/rpc_port/rpc_connection.py"
 RULES = "tests.unit.ports.test_request_rules"
+JSON_LIMITS = "tests.unit.web.test_json_documents"
 INPUT = "tests.unit.ports.test_large_input"
 
 
@@ -124,6 +126,18 @@ MUTANTS = (
         "A worker serves only the routes of the node's Klein application.",
         Edit(KEY_BATCHES, " and kind.route in api.app.direct_endpoints", ""),
         "tests.unit.web.test_klein",
+    ),
+    _mutant(
+        "deep-request-is-accepted",
+        "A request's JSON has at most 1,024 levels.",
+        Edit(DOCUMENTS, "if len(body) > 2 * MAX_NESTING and _is_too_deep(document):", "if False:"),
+        JSON_LIMITS,
+    ),
+    _mutant(
+        "huge-integer-reaches-a-route",
+        "A route gets no integer beyond 64 bits.",
+        Edit(DOCUMENTS, "return number if -(2**63) <= number < 2**64 else float(number)", "return number"),
+        JSON_LIMITS,
     ),
     _mutant(
         "brackets-not-counted",

@@ -7,6 +7,8 @@ import operator
 from random import Random
 from typing import Any
 
+import msgspec
+
 from raftkv.etcd.etcd_messages import METHODS
 
 BY_NAME = {path.rpartition("/")[2]: method for path, method in METHODS.items()}
@@ -69,7 +71,7 @@ class EtcdModel:
             return str(error)
         if self._keys != self.states[-1]:
             self.states.append(self._keys)
-        return BY_NAME[name].response.to_json(response)
+        return msgspec.to_builtins(BY_NAME[name].response.to_json(response))
 
     def _header(self) -> Fields:
         return {"revision": self.revision + (self._keys != self.states[-1])}

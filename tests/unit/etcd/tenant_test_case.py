@@ -2,6 +2,8 @@
 
 import json
 
+import msgspec
+
 from tests.simulator.ports.grpc_client import ClientConnection
 from tests.support.served_cluster import REMOTE, ServedClusterTestCase, bearer
 from tests.unit.etcd.etcd_model import BY_NAME
@@ -22,7 +24,7 @@ class GrpcCall:
         connection = with_peer(case.node.site, case.node.clock, delay=lambda: 0, window_bytes=2**20)
         call = connection.open(
             method,
-            lambda response: self.outcomes.append(method.response.to_json(_fields(response))),
+            lambda response: self.outcomes.append(msgspec.to_builtins(method.response.to_json(_fields(response)))),
             lambda error: error and self.outcomes.append(_error(error.code, error.message)),
             token=token,
         )
@@ -40,7 +42,7 @@ class GatewayCall:
     """The same over HTTP."""
 
     def __init__(self, case, method, fields, token, peer):
-        headers, body = [bearer(token)] if token else [], method.request.to_json(fields)
+        headers, body = [bearer(token)] if token else [], msgspec.to_builtins(method.request.to_json(fields))
         self._transport = case.begin(f"POST {method.gateway_paths[0]}", *headers, body=body, peer=peer)
 
     @property

@@ -5,6 +5,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
+import msgspec
+
 from raftkv.etcd.etcd_errors import UNAVAILABLE, EtcdError
 from raftkv.kvstore import commands
 from tests import marks
@@ -139,7 +141,7 @@ class ModelTests(FaultTestCase):
             self.wait(lambda: outcomes)
         outcome = outcomes[0] if outcomes else EtcdError(UNAVAILABLE, "request timed out")
         if not isinstance(outcome, EtcdError):
-            document = BY_NAME[name].response.to_json(outcome)
+            document = msgspec.to_builtins(BY_NAME[name].response.to_json(outcome))
         elif outcome.code != UNAVAILABLE:
             document = {"error": True, "message": outcome.message}
         else:

@@ -3,6 +3,7 @@
 from random import Random
 from typing import Any
 
+import msgspec
 from aetcd.rpc import rpc_pb2
 from google.protobuf import json_format
 from google.protobuf.message_factory import GetMessageClass
@@ -61,7 +62,7 @@ class MessageTableTests(SynchronousTestCase):
                 list(ours.encode_in_steps(fields, output := bytearray()))
                 self.assertEqual(type(theirs).FromString(bytes(output)), theirs)
                 document = json_format.MessageToDict(theirs, preserving_proto_field_name=True)
-                self.assertEqual(ours.to_json(fields), document)
+                self.assertEqual(msgspec.json.decode(msgspec.json.encode(ours.to_json(fields))), document)
                 for form in (document, json_format.MessageToDict(theirs, use_integers_for_enums=True)):
                     self.assertEqual(ours.from_json(form), ours.decode(theirs.SerializeToString()))
 

@@ -9,6 +9,8 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
+import msgspec
+
 from raftkv.etcd.etcd_messages import METHODS, SMALL_REQUEST_BYTES, EtcdMethod
 from raftkv.kvstore import commands
 from raftkv.protocols.framing import pack_lines
@@ -151,8 +153,9 @@ class EveryRequest:
             usual = {name: value for name, value in values.items() if hasattr(method.request.create(), name)}
             for more in ({}, *self.further_fields.get(method.request.name, ())):
                 yield Sent("grpc", method.path, grpc_call(method, usual | more, self.token))
+                document = msgspec.to_builtins(method.request.to_json(usual | more))
                 for path in method.gateway_paths[:1]:
-                    yield self._http("POST", path, method.request.to_json(usual | more), method.path)
+                    yield self._http("POST", path, document, method.path)
 
     def _of_rpc(self) -> Iterator[Sent]:
         calls = [(CALL, 2, name, self.arguments.get(name, {})) for name in (*self._tables.calls, *self._tables.reads)]

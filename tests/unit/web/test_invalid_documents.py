@@ -40,6 +40,7 @@ DOCUMENTS: tuple[tuple[str, str, dict[str, Any]], ...] = (
 STRANGE: tuple[Any, ...] = (
     *(None, True, False, 0, -1, 1, 2**31, 2**63 - 1, 2**63, 2**64, 2**200, -(2**63), -(2**63) - 1, 0.5, -0.0, 1e300),
     *("", "x", "\x00", "a" * 40, "é", "=", "put", "txn", "value", [], {}, [[]], [{}], {"op": "put"}, ["x"] * 3),
+    *(10**308, 10**400, 10**4299, float("nan"), float("-inf"), "\ud800"),
     *(COMPARE, *OPERATIONS, [COMPARE] * 9, [*OPERATIONS, *OPERATIONS]),
 )
 NAMES = (
