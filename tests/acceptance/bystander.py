@@ -184,13 +184,13 @@ class Bystander:
             if time.monotonic() < asked + _LEASE_SECONDS:
                 raise
         time.sleep(max(end - time.monotonic(), 0))
-        while True:
-            overdue = time.monotonic() - end
-            if not (count := self._client.count(prefix=prefix)):
-                return
+        # The time of the reads does not count: the long command that delays a read also delays the expiry.
+        overdue = time.monotonic() - end
+        while count := self._client.count(prefix=prefix):
             if overdue > _LATE_SECONDS:
                 raise Late(f"{count} keys exist {overdue:.1f} s after the end of their lease")
             time.sleep(0.5)
+            overdue += 0.5
 
     def _delete_prefix(self) -> None:
         self._put_batch(f"{PREFIX}small/")

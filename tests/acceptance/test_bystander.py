@@ -1,5 +1,8 @@
 """The bystander reports harm, and only that."""
 
+import time
+from unittest import mock
+
 from twisted.trial.unittest import FailTest
 
 from raftkv.client.sync import KVClient
@@ -36,6 +39,21 @@ class BystanderTests(FunctionalTestCase):
             self.wait_until(lambda: len({harm.name for harm in bystander.harms}) == 3, "three harms")
         names = {line.partition(" after")[0] for line in str(caught.exception).splitlines()[1:]}
         self.assertEqual(names, {"lock: LockNotHeld", "expiry: Late"})
+
+    def test_read_behind_a_long_command(self) -> None:
+        """The time for which a read has waited does not make an expiry late."""
+        bystander = Bystander([self.start()])
+        delays = [6, 0]  # of the reads that still find keys
+
+        def count(prefix: str) -> int:
+            if not delays:
+                return 0
+            time.sleep(delays.pop(0))
+            return 200
+
+        with bystander._client, mock.patch.object(bystander._client, "count", count):
+            bystander._attempt("expiry", bystander._let_lease_expire)
+        self.assertEqual(bystander.harms, [])
 
     def test_not_in_manual(self) -> None:
         """Only what the manual states can be expected."""
