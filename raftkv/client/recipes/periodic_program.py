@@ -282,22 +282,26 @@ def _is_exit_of_job(ending: BaseException) -> bool:
 
 
 def _is_handler(frame: FrameType, caller: FrameType) -> bool:
-    """Return whether a function has the arguments of a signal handler: a number, and then the interrupted frame."""
+    """Return whether a function is an installed signal handler, or has the arguments of one that has been replaced."""
     names, rest, _, values = inspect.getargvalues(frame)
     arguments = [values.get(name) for name in names[: frame.f_code.co_argcount]]
     if rest and type(more := values.get(rest)) is tuple:
         arguments += more
-    # A handler may have replaced the number, as by the signal's name.
-    is_set = any(_code_of(signal.getsignal(each)) is frame.f_code for each in signal.valid_signals())
-    return any(second is caller and (is_set or isinstance(first, int)) for first, second in pairwise(arguments))
+    is_installed = any(_is_call_of(signal.getsignal(each), frame) for each in signal.valid_signals())
+    return is_installed or any(isinstance(first, int) and second is caller for first, second in pairwise(arguments))
 
 
-def _code_of(handler: object) -> object:
-    """Return the code that a call of a function, a ``partial`` or a callable object runs; otherwise ``None``."""
+def _is_call_of(handler: object, frame: FrameType) -> bool:
+    """Return whether a frame runs a function, a ``partial`` or a callable object."""
     while isinstance(handler, partial):
         handler = handler.func
-    function = handler if inspect.isroutine(handler) else inspect.getattr_static(handler, "__call__", None)
-    return getattr(function, "__code__", None)
+    function: Any = handler if inspect.isroutine(handler) else inspect.getattr_static(handler, "__call__", None)
+    if getattr(function, "__code__", None) is not frame.f_code:
+        return False
+    try:  # all wrappers of a decorator have the same code, and the job may be another one
+        return all(frame.f_locals[name] is each for name, each in inspect.getclosurevars(function).nonlocals.items())
+    except KeyError, ValueError:  # a variable of the closure has no value
+        return True
 
 
 def _now_text() -> str:

@@ -49,6 +49,16 @@ class Settings:
     paused: bool = False
 
 
+def logged(function: Any) -> Any:
+    """A decorator whose wrapper does not keep its arguments."""
+
+    def wrapper(*arguments: Any) -> Any:
+        call, arguments = partial(function, *arguments), ()
+        return call()
+
+    return wrapper
+
+
 class EveryTestCase(LoggedTestCase):
     """An hourly job whose leader reads its key without a noticeable pause. Times are seconds after a midnight.
 
@@ -263,6 +273,29 @@ class RunTests(EveryTestCase):
 
         self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, Handler()))
         self.check_handler(signal.getsignal(signal.SIGUSR1))
+
+    def test_handler_that_discards_its_arguments(self) -> None:
+        """An installed handler counts without its arguments, also below a decorator."""
+
+        @logged
+        def handler(number: int, frame: object) -> None:
+            del number, frame
+            sys.exit(3)
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, handler))
+        self.check_handler(handler)
+
+    def test_exit_below_the_decorator_of_a_handler(self) -> None:
+        """A function is no signal handler just because it has the same decorator as one."""
+
+        async def end(_: object) -> None:
+            logged(sys.exit)("no disk")
+
+        self.addCleanup(signal.signal, signal.SIGUSR1, signal.signal(signal.SIGUSR1, logged(print)))
+        self.start(self.job(end))
+        self.cluster.wait_for(lambda: self.warnings or self.stored("report") == str(MIDNIGHT + self.now))
+        self.assertEqual(self.warnings, [])
+        self.assertEqual(self.last_run()["state"], "failed")
 
     def check_handler(self, handler: Any) -> None:
         async def end(_: object) -> None:
