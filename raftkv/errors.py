@@ -5,6 +5,7 @@ it has, and both ports and the clients convert errors by these tables. :class:`P
 :class:`InvariantViolation` and :class:`StorageError` stop the process.
 """
 
+import sys
 from collections.abc import Mapping
 from types import UnionType
 from typing import ClassVar, Final, Literal
@@ -392,6 +393,8 @@ class LockNotHeld(RaftKVError):
     def inherited_from(self, origin: str) -> LockNotHeld:
         """Add to the message where a write that named no lock got its fence; return the error."""
         self._advice = f"; the write has inherited this fence from {origin}; pass lock=False if it needs no lock"
+        if sys.flags.thread_inherit_context:
+            self._advice += "; a new thread inherits it too, unless Python runs with -X thread_inherit_context=0"
         return self
 
     def __str__(self) -> str:

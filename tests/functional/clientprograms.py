@@ -18,6 +18,7 @@ import time
 import traceback
 import warnings
 from collections.abc import Callable, Coroutine, Iterable
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 from typing import Any
@@ -248,6 +249,21 @@ def ending() -> Any:
     return "begun"
 
 
+def lasting_pool() -> str:
+    """Start a pool's thread in the function of ``run``; return the error of a later write in that thread, if any."""
+    started = threading.Event()
+
+    def work(leadership: Any) -> None:
+        pool.submit(started.set).result()
+        leadership.wait_for_stop()
+
+    with ThreadPoolExecutor(1) as pool:
+        with client.election("crawler").run(work):
+            started.wait(60)
+        pool.submit(client.increment, "calls", lock=False).result()
+        return str(pool.submit(client.increment, "calls").exception() or "")
+
+
 PROGRAMS: dict[str, Callable[[], Any]] = {
     "fork": lambda: pool("fork"),
     "default": lambda: pool(None),
@@ -258,6 +274,7 @@ PROGRAMS: dict[str, Callable[[], Any]] = {
     "loops": loops,
     "reactors": reactors,
     "ending": ending,
+    "lasting pool": lasting_pool,
 }
 
 if __name__ == "__main__":

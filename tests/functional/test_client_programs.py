@@ -22,10 +22,10 @@ class ClientProgramTests(FunctionalTestCase):
         self.node.start()
         self.wait_ready(self.node)
 
-    def run_program(self, name: str) -> list[Any]:
+    def run_program(self, name: str, *options: str) -> list[Any]:
         """Run a program, and return what it printed."""
         done = subprocess.run(
-            [self.python, "-m", "tests.functional.clientprograms", name],
+            [self.python, *options, "-m", "tests.functional.clientprograms", name],
             env=environment(
                 {
                     "RAFTKV_URL": self.node.url,
@@ -44,6 +44,12 @@ class ClientProgramTests(FunctionalTestCase):
     def counted(self) -> tuple[Any, Any]:
         """Return the two counts: by increments, and under a lock."""
         return self.node.get("calls"), self.node.get("locked")
+
+    def test_inheriting_threads(self) -> None:
+        """If a pool's thread keeps a former leader's fence, as on free-threaded Python, the error has both remedies."""
+        (error,) = self.run_program("lasting pool", "-X", "thread_inherit_context=1")
+        self.assertRegex(error, "not held any more.* lock=False .* -X thread_inherit_context=0")
+        self.assertEqual(self.run_program("lasting pool", "-X", "thread_inherit_context=0"), [""])
 
     def test_forked_pool(self) -> None:
         """In a forked pool, every call is counted, and one process at a time holds the lock."""

@@ -291,7 +291,8 @@ class Calls(KeyCalls):
           or run, and after ``run``.
         - A server that you start in a block inherits its fence. With asyncio and Twisted, so do a cache's callbacks.
         - On free-threaded Python, or with ``-X thread_inherit_context=1``, a thread that starts in a block inherits its
-          fence, like a task. A pool starts its threads on demand, so pass ``lock=False`` in those of a lasting pool.
+          fence, like a task. A pool starts its threads on demand, so pass ``lock=False`` in those of a lasting pool, or
+          start Python with ``-X thread_inherit_context=0``.
 
         A held lock is ``lost`` if an operator releases it or revokes its lease, or if the cluster is restored or
         recovered. It is also lost if it cannot be renewed, as with a full cluster or quota, or a revoked
@@ -381,7 +382,7 @@ class Calls(KeyCalls):
         return ItemIteration(pages, lambda page: page.locks)
 
     async def unlock(self, name: str | bytes, *, token: int | None = None, timeout: float | None = None) -> Unlocked:
-        """Release a lock.
+        """Release a lock at once. Pending writes with its token then fail; only a lock's ``release()`` waits for them.
 
         :param token: the holder's token; ``None`` releases the lock regardless of its holder.
         :raises raftkv.errors.LockNotHeld: the lock is not held with this token.
