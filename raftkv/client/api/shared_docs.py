@@ -23,7 +23,8 @@ The pause before the next campaign is at most eight seconds. Wrong credentials a
 even at the start. But ``SystemExit``, as from ``sys.exit()``, ends ``run`` for good, while the process continues.
 {_CAMPAIGN}
 A stop waits for ``work`` without a limit, except that Twisted's client waits for up to ten seconds. In an outage,
-resigning and closing the client can each take up to two more seconds.
+resigning and closing the client can each take up to two more seconds. A cancellation ends that wait; if one has ended
+the block, a further one does so only after ten seconds.
 """
 
 EVERY: Final = """

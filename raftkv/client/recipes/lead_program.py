@@ -277,7 +277,19 @@ class CandidateProgram:
         error: BaseException | None = None,
         traceback: TracebackType | None = None,
     ) -> None:
-        """End a ``with`` block."""
+        """End a ``with`` block. If a cancellation has ended it, further ones take effect only after ten seconds."""
+        runtime = self._runner.runtime
+        await self.ask_to_stop()
+        if kind is not None and issubclass(kind, runtime.cancellation):  # anyio repeats it at each await
+            repeated: BaseException | None = None
+            deadline = runtime.now() + STOP_SECONDS
+            while self._is_running() and (left := deadline - runtime.now()) > 0:
+                try:
+                    await runtime.wait(self._task.ended, left)
+                except runtime.cancellation as cancellation:
+                    repeated = cancellation
+            if repeated is not None:
+                raise repeated
         await self.stop()
 
     def _is_running(self) -> bool:

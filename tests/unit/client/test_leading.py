@@ -26,6 +26,7 @@ from raftkv.client.sending import call_runner
 from raftkv.client.sending.runtime import Task
 from raftkv.kvstore import commands
 from tests import marks
+from tests.functional.processes import require_package
 from tests.unit.client.flavour_drivers import (
     AsyncioDriver,
     BlockingDriver,
@@ -569,6 +570,75 @@ class LoopTests(LeadingTestCase):
             self.next_case()
             asyncio.run(main(turns))
             self.assertEqual((self.is_held(), self.lines), (False, []), turns)
+
+    def cancelled_block(self, cleanup: Any, *, is_cancelled: bool = True) -> None:
+        """End the block of ``run``, and cancel its task in each turn from then on, as anyio does."""
+
+        async def block() -> None:
+            async with self.client, self.election.run(self.counted(self.stopped_by("cancel", cleanup))):
+                await self.until(lambda: self.terms)
+                self.steps.append("leads")
+                if is_cancelled:
+                    await asyncio.Event().wait()
+
+        async def main() -> None:
+            task = asyncio.create_task(block())
+            await self.until(lambda: self.steps)
+            while task.cancel():
+                await asyncio.sleep(0)
+            self.steps.append("cancelled" if task.cancelled() else "returned")
+
+        asyncio.run(main())
+
+    def test_repeated_cancellation(self) -> None:
+        """The end of a cancelled block waits for the cleanup and the resignation, in spite of further cancellations."""
+        self.patch(lead_program, "STOP_SECONDS", 20)
+        self.cancelled_block(lambda _: self.client.set("checkpoint", "42"))
+        self.assertIsNotNone(self.cluster.store.get(b"checkpoint"))
+        self.assertFalse(self.is_held())
+        self.assertEqual(self.steps, ["leads", "cancelled"])
+
+    def test_repeated_cancellation_of_a_slow_cleanup(self) -> None:
+        """Further cancellations end that wait after a time."""
+        self.patch(lead_program, "STOP_SECONDS", 0.01)
+        self.patch(call_runner, "SETTLING_SECONDS", 0.01)
+        self.cancelled_block(lambda _: asyncio.Event().wait())
+        self.assertEqual(self.steps, ["leads", "cancelled"])
+
+    def test_cancellation_after_the_block(self) -> None:
+        """After any other end of the block, a cancellation ends the wait at once."""
+        self.patch(lead_program, "STOP_SECONDS", 600)
+        self.patch(call_runner, "SETTLING_SECONDS", 0.01)
+        self.cancelled_block(lambda _: asyncio.Event().wait(), is_cancelled=False)
+        self.assertEqual(self.steps, ["leads", "cancelled"])
+
+    @marks.long
+    def test_anyio(self) -> None:
+        """When a task group of anyio is cancelled, the shielded cleanups of ``run`` and ``every`` can write."""
+        require_package("anyio")
+        import anyio
+
+        async def work(leadership: Any) -> None:
+            self.terms.append(leadership)
+            try:
+                await anyio.sleep_forever()
+            finally:
+                with anyio.CancelScope(shield=True):
+                    await anyio.sleep(0.05)
+                    await self.client.increment("checkpoints")
+
+        async def block() -> None:
+            async with self.client, self.election.run(work), self.client.election("job").every(1, work):
+                await anyio.sleep_forever()
+
+        async def main() -> None:
+            async with anyio.create_task_group() as group:
+                group.start_soon(block)
+                await self.until(lambda: len(self.terms) == 2)
+                group.cancel_scope.cancel()
+
+        anyio.run(main)
+        self.assertEqual(self.run_call(partial(self.make().get, "checkpoints")), "2")
 
     def test_slow_cleanup(self) -> None:
         """A slow cleanup is logged, and interrupted only by a second cancellation."""
