@@ -75,6 +75,7 @@ def _warn_if_plain(work: Callable[..., object], verb: str) -> None:
 
 
 class _Iterator[T]:
+    _runner: Any
     _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
@@ -82,7 +83,9 @@ class _Iterator[T]:
 
     async def __anext__(self) -> T:
         program: Iteration[T] = self._use()
-        return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
+        if program.at_hand:
+            return program.at_hand.popleft()
+        return await hooked(self, "next", program.exclusively)(self._runner, program.take)
 
 
 class Items[T](Handle[Iteration[T]], _Iterator[T]):

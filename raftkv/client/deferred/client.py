@@ -78,6 +78,7 @@ def deferred_self[**P, S: Handle[Any]](
 
 
 class _Iterator[T]:
+    _runner: Any
     _use: Callable[[], Any]
 
     def __aiter__(self) -> AsyncIterator[T]:
@@ -88,7 +89,9 @@ class _Iterator[T]:
 
     async def _next(self) -> T:
         program: Iteration[T] = self._use()
-        return program.at_hand.popleft() if program.at_hand else await hooked(self, "next", program.take)()
+        if program.at_hand:
+            return program.at_hand.popleft()
+        return await hooked(self, "next", program.exclusively)(self._runner, program.take)
 
 
 class Items[T](Handle[Iteration[T]], _Iterator[T]):

@@ -4,6 +4,10 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Any, Protocol
 
+from raftkv.client.host.process import Process, this_process
+from raftkv.client.sending.call_runner import CallRunner
+from raftkv.errors import Conflict
+
 
 class _HasNext(Protocol):
     @property
@@ -19,6 +23,23 @@ class Iteration[T]:
 
     def __init__(self) -> None:
         self.at_hand: deque[T] = deque()
+        self._read_in: Process | None = None  # while a reader waits; it does not exist in the child of a fork
+
+    async def exclusively[R](self, runner: CallRunner, read: Callable[[], Awaitable[R]]) -> R:
+        """Await a read of the user's program. Two at a time would request the same page, or split one stream.
+
+        :raises Conflict: another thread or task is waiting for an item.
+        """
+        process = this_process()
+        if self._read_in is process:
+            await runner.runtime.next_turn()  # in which a reader ends that was just cancelled
+            if self._read_in is process:
+                raise Conflict("another thread or task is reading this iterator; let one reader pass its items on")
+        self._read_in = process
+        try:
+            return await read()
+        finally:
+            self._read_in = None
 
     async def take(self) -> T:
         """Return the next item; see :meth:`fill`."""

@@ -16,11 +16,13 @@ import io
 import math
 from codecs import BOM_UTF8
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, NoReturn
 
+from raftkv.client.host.process import Process, this_process
 from raftkv.client.model import Event
 from raftkv.client.operations import Operation
 from raftkv.client.operations.answers import MAX_ANSWER_BYTES
@@ -87,6 +89,8 @@ class WatchProgram(Iteration[Event]):
         self._timeout_seconds = timeout_seconds
         self._owner = owner
         self._warn_at: float | None = None  # set by the first failure of an outage; infinite after the warning
+        self._last_error = ""
+        self._starting: dict[Process, Flag] = {}  # set at the end of a step before the start
         self.streams = 0
         self.history = ""
         self._call: HTTPCall[NoReturn] | None = None  # of the current stream, with its retries
@@ -152,12 +156,7 @@ class WatchProgram(Iteration[Event]):
         :param timeout: as for :meth:`ready`.
         :raises ClientClosed: the watch or the client was closed; else what :meth:`take` raises.
         """
-        await self._fill_or_closed(timeout)
-        events = [self.at_hand.popleft()]
-        while not events[-1].is_last:
-            events.append(self.at_hand.popleft())  # they arrived together
-        self._runner.runtime.if_lost(partial(self._put_back, events))
-        return tuple(events)
+        return await self.exclusively(self._runner, partial(self._next_events, timeout, is_batch=False))
 
     async def next_batch(self, *, timeout: float | None = None) -> tuple[Event, ...]:
         """Wait for an event, and return it with all others that have arrived. They are those of whole revisions.
@@ -165,10 +164,20 @@ class WatchProgram(Iteration[Event]):
         :param timeout: as for :meth:`ready`.
         :raises ClientClosed: the watch or the client was closed; else what :meth:`take` raises.
         """
-        await self._fill_or_closed(timeout)
-        await self._read_the_rest()
-        events = list(self.at_hand)
-        self.at_hand.clear()
+        return await self.exclusively(self._runner, partial(self._next_events, timeout, is_batch=True))
+
+    async def _next_events(self, timeout: float | None, *, is_batch: bool) -> tuple[Event, ...]:
+        events: list[Event] = []
+        while not events:
+            try:
+                await self.fill(timeout)
+            except StopAsyncIteration:
+                raise ClientClosed from None
+            if is_batch:
+                await self._read_the_rest()
+            with suppress(IndexError):  # one by one, since a thread that iterates can take some meanwhile
+                while is_batch or not events or not events[-1].is_last:
+                    events.append(self.at_hand.popleft())
         self._runner.runtime.if_lost(partial(self._put_back, events))
         return tuple(events)
 
@@ -195,7 +204,15 @@ class WatchProgram(Iteration[Event]):
         """
         now = self._runner.runtime.now()
         if now >= until:
-            raise RequestTimeout("the watch received no event in time", "not_applied")
+            is_failing = self._last_error and (self._stream is None or not self._has_message)
+            reason = f"; its last error: {self._last_error}" if is_failing else ""
+            raise RequestTimeout(f"the watch received no event in time{reason}", "not_applied")
+        stepped = None
+        if not self._is_resumable:  # ready() and a reader can both wait for the start
+            if (other := self._starting.get(this_process())) is not None and not other.is_set:
+                await self._runner.runtime.wait(other, until - now)
+                return
+            stepped = self._starting[this_process()] = Flag()
         try:
             if self._stream is None:
                 await self._connect(until)
@@ -208,6 +225,9 @@ class WatchProgram(Iteration[Event]):
             self._disconnect()
             self._call = None
             raise
+        finally:
+            if stepped is not None:
+                stepped.set()
 
     def _end_of_wait(self, timeout: float | None) -> float:
         if timeout is None:
@@ -215,12 +235,6 @@ class WatchProgram(Iteration[Event]):
         else:
             check_wait(timeout)
         return self._runner.runtime.now() + timeout
-
-    async def _fill_or_closed(self, timeout: float | None) -> None:
-        try:
-            await self.fill(timeout)
-        except StopAsyncIteration:
-            raise ClientClosed from None
 
     async def _connect(self, until: float) -> None:
         operation = self._make(self._silence_seconds / PROGRESS_PER_SILENCE)
@@ -231,7 +245,8 @@ class WatchProgram(Iteration[Event]):
             self._call = self._runner.core.call(operation, timeout_seconds=self._patience_seconds, now=now)
         else:
             self._call.ask(operation)
-        self._stream = await self._runner.open(self._call, self._stop, on_retry=self._note_failure, until=until)
+        on_retry = partial(self._note_failure, until=until)
+        self._stream = await self._runner.open(self._call, self._stop, on_retry=on_retry, until=until)
         if self._stream is None:
             self._call = None  # the next step begins with the whole patience
             return
@@ -311,12 +326,14 @@ class WatchProgram(Iteration[Event]):
             self._call.renew(now)
         verdict = self._runner.broke(self._call, broken)
         self._runner.reporter.resumed(now, self._position, str(broken))
-        self._note_failure(str(broken))
+        self._note_failure(str(broken), until=until)
         await self._runner.rest(verdict, self._stop, until=until)
 
-    def _note_failure(self, reason: str) -> None:
-        """Warn once about an outage that a single call would not have outlasted."""
+    def _note_failure(self, reason: str, *, until: float) -> None:
+        """Note why there is no stream, and warn once about an outage that a single call would not have outlasted."""
         now = self._runner.runtime.now()
+        if now < until:  # an attempt that the caller's limit has cut off explains nothing
+            self._last_error = reason
         if self._warn_at is None:
             self._warn_at = now + self._runner.core.policy.timeout_seconds
         elif now >= self._warn_at and self._owner is not None:

@@ -2,6 +2,7 @@
 
 import atexit
 import inspect
+from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterator
 from contextvars import copy_context
 from datetime import time, timedelta
@@ -35,7 +36,7 @@ from raftkv.client.recipes.lock_program import ElectionProgram, LockProgram, Obs
 from raftkv.client.recipes.settings_program import SettingsProgram
 from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
-from raftkv.client.sync.runtime import BlockingRuntime, leave, run, take
+from raftkv.client.sync.runtime import BlockingRuntime, leave, run
 
 
 def _hooked[T](handle: Any, name: str, make: Callable[[], Awaitable[T]]) -> Callable[[], Coroutine[Any, Any, T]]:
@@ -98,8 +99,14 @@ class _Iterator[T]:
 
     def __next__(self) -> T:
         program: Iteration[T] = self._use()
-        fill = program.fill if program.at_hand else _hooked(self, "next", program.fill)
-        return take(self._runner, program.at_hand, fill)
+        while True:
+            try:
+                # Atomic like popleft(), but without a call after which a signal handler could raise, and lose the item.
+                (item,) = map(deque.popleft, (program.at_hand,))
+                return item
+            except IndexError:
+                fill = partial(program.exclusively, self._runner, program.fill)
+            run(self._runner, _hooked(self, "next", fill))
 
 
 class Items[T](Handle[Iteration[T]], _Iterator[T]):

@@ -9,7 +9,6 @@ import math
 import socket
 import sys
 import threading
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import closing, suppress
 from typing import Any, ClassVar, Final
@@ -365,16 +364,6 @@ def leave[T](
             while not ended and now() < until:
                 sleep(0.001)
         raise
-
-
-def take[T](runner: CallRunner, at_hand: deque[T], fill: Callable[[], Awaitable[None]]) -> T:
-    """Return the next item of an iteration. An item that has arrived needs no worker."""
-    while not at_hand:
-        run(runner, fill)
-    # No calls from here on, so neither another thread nor a signal handler can interfere.
-    item = at_hand[0]
-    del at_hand[0]
-    return item
 
 
 class _Limit:
