@@ -19,27 +19,15 @@ from raftkv.client.recipes.grants import give_back, see_through, take
 from raftkv.client.recipes.recovery import Recovery, Start
 from raftkv.client.recipes.registered_keys import RegisteredKeys, with_leases
 from raftkv.client.requests import Compare, Put, Transaction, missing
-from raftkv.client.results import NotReached, UnexpectedAnswer, key_bytes, value_bytes
+from raftkv.client.results import key_bytes, value_bytes
 from raftkv.client.routing.policy import MAX_TIMEOUT_SECONDS, check_timeout
 from raftkv.client.routing.remedies import Remedy, remedy_of
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Flag
 from raftkv.client.validation import Reading, seconds_number
 from raftkv.common.key_text import decode_key
-from raftkv.errors import (
-    Conflict,
-    LeaseNotFound,
-    NoLeader,
-    OutcomeUnknown,
-    PreconditionFailed,
-    RaftKVError,
-    RequestTimeout,
-    SequenceTooOld,
-    Unauthenticated,
-)
+from raftkv.errors import Conflict, LeaseNotFound, PreconditionFailed, RaftKVError, Unauthenticated
 
-# asyncio.timeout() raises the last one.
-_OUTAGES: Final = (NoLeader, NotReached, OutcomeUnknown, RequestTimeout, TimeoutError)
 KEEPALIVES_PER_TTL: Final = 3  #: so that two can fail
 _RETRIES_PER_TTL: Final = 10  # after a failed keepalive
 _DEFAULT_LOCK_TTL_SECONDS: Final = 10.0  # also the time for which a restored cluster grants no lock
@@ -269,11 +257,13 @@ class LeaseProgram:
         traceback: TracebackType | None = None,
     ) -> None:
         """End a ``with`` block. An error of its body has priority; else an error reports that the lease was lost."""
-        if _is_outage(error) and not self.kept.is_of_parent:
-            # The body failed because the cluster was unreachable. A revocation would be applied once the cluster is
-            # back, and at the same moment by all programs that use it.
+        route, now = self._runner.core.route, self._runner.runtime.now()
+        if kind is not None and (route.has_outage(now) or route.has_unanswered) and not self.kept.is_lost:
+            # In an outage, all programs fail together. Their revocations would be applied once the cluster is back.
             self.kept.stop()
             self._is_in_use = False
+            if not route.has_outage(now):
+                await see_through(self._runner, self._revoke_if_served(self.kept.id))
             return
         try:
             was_there = await self.revoke()
@@ -283,6 +273,16 @@ class LeaseProgram:
             return  # the lease ends after its time to live
         if kind is None and not was_there:
             raise LeaseNotFound(self.kept.id)
+
+    async def _revoke_if_served(self, lease: int) -> None:
+        """Revoke a lease unless a keepalive shows an outage: the program may have given up before any attempt did."""
+        runner, now = self._runner, self._runner.runtime.now
+        with suppress(RaftKVError):  # the route has noted whether a node has served it
+            keepalive = operations.keep_alive(lease, queues=False)
+            await runner.insist(runner.core.call(keepalive, timeout_seconds=SETTLING_SECONDS, now=now()))
+        if not runner.core.route.has_outage(now()):
+            revocation = operations.revoke_lease(lease)
+            await runner.insist(runner.core.call(revocation, timeout_seconds=self._timeout, now=now()))
 
     def forget(self) -> None:
         """Stop the keepalives if the ``with`` block has disappeared without calling :meth:`leave`."""
@@ -318,19 +318,6 @@ class LeaseProgram:
             give_back=lambda granted: operations.revoke_lease(granted.id),
             timeout_seconds=self._timeout,
         )
-
-
-def _is_outage(error: BaseException | None) -> bool:
-    """Return whether an error, or one of its causes, says that the cluster was unreachable."""
-    seen: list[BaseException] = []
-    while error is not None and error not in seen:
-        if isinstance(error, _OUTAGES) and not isinstance(error, SequenceTooOld | UnexpectedAnswer):
-            return True
-        if isinstance(error, BaseExceptionGroup) and any(map(_is_outage, error.exceptions)):
-            return True
-        seen.append(error)
-        error = error.__cause__ or error.__context__
-    return False
 
 
 class RegistrationProgram:

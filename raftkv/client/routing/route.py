@@ -140,6 +140,7 @@ class Route:
         self._leader: str | None = None
         self._leader_term = 0
         self._avoided_until: dict[str, float] = {}
+        self._outage_until = -math.inf
         self.history = ""
         self.foreign = ""
         self.replacements = 0
@@ -288,6 +289,15 @@ class Route:
         """Return whether an address has failed recently, and has not responded since."""
         return self._avoided_until.get(address, now) > now
 
+    def has_outage(self, now: float) -> bool:
+        """Return whether an attempt has failed recently, and no node has served the client since."""
+        return now < self._outage_until
+
+    @property
+    def has_unanswered(self) -> bool:
+        """Whether an address has not responded to its last request, which may be pending or cancelled."""
+        return bool(self._unanswered_since)
+
     def choose(self, now: float, *, prefer_leader: bool, backoff_until: Mapping[str, float] | None = None) -> str:
         """Return the best address whose back-off is over; the best of all if there is none."""
         if prefer_leader and self._leader and not backoff_until and self._leader not in self._avoided_until:
@@ -302,6 +312,7 @@ class Route:
 
     def responded(self, address: str) -> None:
         """Note an HTTP response which shows that an address serves calls."""
+        self._outage_until = -math.inf
         self._unanswered_since.pop(address, None)
         if self._cancelled_waits:
             self._cancelled_waits.pop(address, None)
@@ -377,6 +388,7 @@ class Route:
 
     def failed(self, address: str, now: float) -> None:
         """Note that an address failed. Others are tried first for a while."""
+        self._outage_until = now + AVOIDED_SECONDS
         self._avoided_until = {other: until for other, until in self._avoided_until.items() if until > now}
         is_plausible = address in self.given or address in self._proven
         self._avoided_until[address] = now + (AVOIDED_SECONDS if is_plausible else _UNPROVEN_SECONDS)

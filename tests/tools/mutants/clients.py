@@ -5,6 +5,7 @@ from tests.tools.mutants.mutant import Edit, Mutant
 CACHE_PROGRAM = "raftkv/client/recipes/cache_program.py"
 LEAD_PROGRAM = "raftkv/client/recipes/lead_program.py"
 LEADER_CHECKS = "raftkv/client/sending/leader_checks.py"
+LEASE_PROGRAM = "raftkv/client/recipes/lease_program.py"
 LOCK_PROGRAM = "raftkv/client/recipes/lock_program.py"
 PERIODIC_PROGRAM = "raftkv/client/recipes/periodic_program.py"
 PYTEST_PLUGIN = "raftkv/testing/pytest_plugin.py"
@@ -323,6 +324,27 @@ MUTANTS = (
         reference="our design",
         edits=(Edit(RECOVERY, "self.is_accepted |= not is_outage", "self.is_accepted = True"),),
         hints=("tests.unit.client.test_recovery_rules",),
+    ),
+    Mutant(
+        name="outage-revokes-lease",
+        rule="A block that fails in an outage leaves its lease alone.",
+        reference="our design",
+        edits=(Edit(LEASE_PROGRAM, "if not runner.core.route.has_outage(now()):", "if True:"),),
+        hints=("tests.unit.client.test_time",),
+    ),
+    Mutant(
+        name="two-readers",
+        rule="An iterator returns each item once.",
+        reference="our design",
+        edits=(Edit("raftkv/client/recipes/iteration.py", "self._read_in = process", "pass"),),
+        hints=("tests.unit.client.test_shared_iterators",),
+    ),
+    Mutant(
+        name="repeated-cancellation-ends-stop",
+        rule="A cancelled block waits for the cleanup of its function.",
+        reference="our design",
+        edits=(Edit(LEAD_PROGRAM, "repeated = cancellation", "raise cancellation"),),
+        hints=("tests.unit.client.test_leading.LoopTests",),
     ),
     Mutant(
         name="cleanup-hides-exit",

@@ -103,20 +103,93 @@ class KeepingTests(ClientTestCase):
             self.assertFalse(self.successResultOf(lease.revoke()))
             self.assertEqual(self.treq.sent, [], "its keys may be what other programs rely on")
 
-    def test_error_of_an_outage(self) -> None:
-        """A ``with`` that an outage ended does not delete the keys once the outage is over."""
-        timeout = errors.RequestTimeout("no answer", "unknown")
+    def leave(self, lease: Any, error: BaseException) -> Deferred[None]:
+        """End a block with an error, and forget the earlier requests."""
+        self.treq.sent.clear()
+        return lease.__aexit__(type(error), error, None)
+
+    def fail_a_call(self) -> None:
+        call = self.client.get("k", timeout=0.5)
+        while not call.called:
+            if not self.treq.last.responding.called:
+                self.treq.last.fail(ConnectError())
+            self.clock.advance(0.1)
+        self.error_of(call, errors.RequestTimeout)
+
+    def cancel_a_call(self) -> None:
+        call = self.client.get("k")
+        self.clock.advance(0.1)
+        call.cancel()
+        self.failureResultOf(call, CancelledError)
+
+    def assert_revokes(self, leaving: Deferred[None]) -> None:
+        self.assertEqual(self.treq.last.method, "DELETE")
+        self.treq.last.answer(200, {"lease": 5, "deleted": 0, "revision": 1})
+        self.successResultOf(leaving)
+
+    def test_own_time_out(self) -> None:
+        """A block revokes its lease after any error, if the cluster serves the client."""
         caused = ValueError()
-        caused.__cause__ = timeout
-        for error in (timeout, caused, ExceptionGroup("of a task group", [ValueError(), timeout]), ValueError()):
-            lease = self.begin()
-            leaving = lease.__aexit__(type(error), error, None)
-            self.assertEqual(
-                [sent.method for sent in self.treq.sent], [] if error.args or error is caused else ["DELETE"]
-            )
-            for sent in self.treq.sent:
-                sent.answer(200, {"lease": 5, "deleted": 0, "revision": 1})
-            self.successResultOf(leaving)
+        caused.__cause__ = TimeoutError()
+        of_another_client = errors.RequestTimeout("no answer", "unknown")
+        for error in (TimeoutError(), caused, ExceptionGroup("tasks", [TimeoutError()]), of_another_client):
+            self.assert_revokes(self.leave(self.begin(), error))
+            self.assertEqual(len(self.treq.sent), 1)
+
+    def test_error_in_an_outage(self) -> None:
+        """After a failed attempt, any error ends the block at once, and the keys outlast the outage."""
+        lease = self.begin()
+        self.fail_a_call()
+        self.successResultOf(self.leave(lease, ValueError()))
+        self.assertEqual(self.treq.sent, [])
+
+    def test_error_after_an_outage(self) -> None:
+        """A failed attempt does not count once a node has served the client."""
+        lease = self.begin()
+        self.fail_a_call()
+        call = self.client.get("k")
+        self.treq.last.refuse(404, "key_not_found")
+        self.successResultOf(call)
+        leaving = self.leave(lease, TimeoutError())
+        self.answer(self.treq.last)
+        self.assert_revokes(leaving)
+
+    def test_old_outage(self) -> None:
+        """A failed attempt counts for three seconds. After that, a keepalive shows whether the cluster is back."""
+        lease = self.client.lease(600)
+        lease.start()
+        self.treq.last.answer(200, {"lease": 5, "ttl": 600})
+        self.fail_a_call()
+        self.clock.advance(3)
+        leaving = self.leave(lease, TimeoutError())
+        self.answer(self.treq.last)
+        self.assert_revokes(leaving)
+
+    def test_own_limit_in_an_outage(self) -> None:
+        """If the program gives up before any attempt does, a keepalive without a response spares the lease."""
+        lease = self.begin()
+        self.cancel_a_call()
+        leaving = self.leave(lease, TimeoutError())
+        self.clock.pump([0.1] * 21)
+        self.successResultOf(leaving)
+        self.clock.pump([1] * 20)
+        self.assertEqual({sent.url.rpartition("/")[2] for sent in self.treq.sent}, {"keepalive"})
+
+    def test_own_limit_without_an_outage(self) -> None:
+        """A cancelled call does not spare the lease if the cluster responds, even if the client is closed next."""
+        lease = self.begin()
+        self.cancel_a_call()
+        leaving = self.leave(lease, CancelledError())
+        closing = self.client.close()
+        self.answer(self.treq.last)
+        self.assert_revokes(leaving)
+        self.successResultOf(closing)
+
+    def test_clean_end_in_an_outage(self) -> None:
+        """A block without an error always revokes its lease."""
+        lease = self.begin()
+        self.fail_a_call()
+        self.assert_revokes(lease.__aexit__(None, None, None))
 
     def test_slow_network(self) -> None:
         """A lease of three seconds lives on a network on which each answer takes more than one."""
@@ -476,6 +549,18 @@ class WatchingTests(ClientTestCase):
                 self.treq.last.fail(ConnectError())
             self.clock.advance(0.1)
         self.error_of(waiting, errors.RequestTimeout)
+
+    def test_time_out_names_the_error(self) -> None:
+        """A time-out names the last error, and not the attempt that it has cut off, until a stream works again."""
+        watch = self.client.watch(timeout=1)
+        waiting = watch.__anext__()
+        self.treq.last.fail(ConnectError(string="a broken header"))
+        self.clock.advance(1)
+        self.assertRegex(str(self.error_of(waiting, errors.RequestTimeout)), "its last error: .*a broken header")
+        waiting = watch.__anext__()
+        self.tell(self.open(), b'event: progress\nid: 3\ndata: {"revision":3}\n\n')
+        self.clock.advance(1)
+        self.assertEqual(str(self.error_of(waiting, errors.RequestTimeout)), "the watch received no event in time")
 
     def test_streams_that_say_nothing(self) -> None:
         """Streams that open and break without a word are pauses apart, and do not renew the patience."""
