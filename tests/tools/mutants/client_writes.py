@@ -172,7 +172,7 @@ MUTANTS = (
     _mutant(
         "exit-beside-frame-ends-candidate",
         "A job's own exit ends only its run, whatever its variables hold.",
-        Edit(PERIODIC_PROGRAM, " and (is_set or isinstance(first, int))", ""),
+        Edit(PERIODIC_PROGRAM, "isinstance(first, int) and second is caller", "second is caller"),
         "test_every",
     ),
     _mutant(

@@ -344,7 +344,7 @@ MUTANTS = (
         rule="A cancelled block waits for the cleanup of its function.",
         reference="our design",
         edits=(Edit(LEAD_PROGRAM, "repeated = cancellation", "raise cancellation"),),
-        hints=("tests.unit.client.test_leading.LoopTests",),
+        hints=("tests.unit.client.test_leading",),
     ),
     Mutant(
         name="cleanup-hides-exit",
