@@ -27,7 +27,14 @@ from raftkv.cli.argument_parsing import Duration
 from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
-from raftkv.common.node_urls import DEFAULT_ADDRESSES, describe_clusters, node_url, split_addresses, without_secrets
+from raftkv.common.node_urls import (
+    DEFAULT_ADDRESSES,
+    describe_clusters,
+    node_url,
+    refusal_in_tests,
+    split_addresses,
+    without_secrets,
+)
 
 if TYPE_CHECKING:
     from raftkv.cli.first_node import Node
@@ -76,6 +83,12 @@ def node_urls(addresses: Sequence[str], *, has_tls: bool = False, has_secret: bo
                 raise click.UsageError(f"{shown!r} is not the address of a node, such as 127.0.0.1:8080") from None
         urls.append(url)
     return tuple(urls)
+
+
+def refuse_real_cluster(urls: Iterable[str]) -> None:
+    """Fail if a test has started this command with the address of a real cluster."""
+    for refusal in filter(None, map(refusal_in_tests, urls)):
+        raise Failure(refusal, "bad_request")
 
 
 _address_option = click.option(
@@ -128,6 +141,7 @@ class ClusterCalls:
         bare_urls: Collection[str] = (),
     ) -> None:
         self.urls = tuple(urls or (url.replace("http", settings.scheme, 1) for url in DEFAULT_ADDRESSES))
+        refuse_real_cluster(self.urls)
         self._settings = settings
         self.timeout_seconds = timeout_seconds
         self.as_json = as_json

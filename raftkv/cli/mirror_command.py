@@ -13,7 +13,7 @@ from typing import Any
 import click
 
 from raftkv.cli.argument_parsing import SECRET_FILE, InputFile
-from raftkv.cli.client_calls import json_option, node_urls
+from raftkv.cli.client_calls import json_option, node_urls, refuse_real_cluster
 from raftkv.cli.failures import Failure
 from raftkv.cli.mirror.etcd_endpoint import EndpointError, RemoteEndpoint
 from raftkv.cli.mirror.key_mirror import Mirror
@@ -108,6 +108,7 @@ def _urls_of(side: str, options: dict[str, Any]) -> tuple[str, ...]:
     urls = node_urls([options[f"{side}_urls"]], has_tls=has_tls, has_secret=options[f"{side}_auth"] is not None)
     if not urls or not all(url.startswith("http") and url.count("/") == 2 for url in urls):
         raise click.UsageError(f"--{side}: expected addresses without a path, such as http://127.0.0.1:2379")
+    refuse_real_cluster(urls)
     return urls
 
 

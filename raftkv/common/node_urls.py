@@ -7,6 +7,7 @@ import os
 import re
 import zlib
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 
 #: The default address of a node, and those of the other two nodes in ``conf/``.
 DEFAULT_ADDRESSES: Sequence[str] = ("http://127.0.0.1:8080", "http://127.0.0.1:8180", "http://127.0.0.1:8280")
@@ -16,6 +17,15 @@ DEFAULT_PORT = 8080  #: of an address without a port, unless it is a URL
 TEST_CLUSTERS = "PYTEST_RAFTKV_CLUSTERS"
 #: Set during its fixtures: the ID of pytest's process, and each :func:`endpoint` that other processes must not use.
 REAL_CLUSTER = "PYTEST_RAFTKV_REFUSED"
+#: Set with ``raftkv_session``: a file with the :func:`endpoint` of each node that ``raftkv.testing`` has started.
+#: Unlike a variable, it also shows a process the nodes that are younger than itself.
+TEST_NODES = "PYTEST_RAFTKV_NODES"
+TEST_ENDPOINTS: set[str] = set()  #: those that this process has started, or has read in that file
+REFUSAL = (
+    "a test has tried to use the real cluster at {}, so nothing was sent; "
+    "use the fixture's client(), or from_env() with 'raftkv_session = true' in pytest's configuration"
+)
+_MOCKS: set[str] = set()  # each is asked once, since it may serve one connection at a time
 COMPARISON_SECONDS = 0.5  #: how long a comparison of histories waits for a silent address
 _PROBE_SECONDS = 1.0
 _LOOPBACK_IP = r"127(?:\.(?:25[0-5]|2[0-4]\d|1\d\d|[1-9]?\d)){3}|\[::1\]"  # 127.0.0.999 is the name of a host
@@ -81,8 +91,7 @@ def variables_for_tests(variables: Mapping[str, str]) -> Mapping[str, str]:
     During a test, the addresses may also be those of a mock or an outage.
     """
     clusters = variables.get(TEST_CLUSTERS, "").split()
-    pytest_pid, *real = variables.get(REAL_CLUSTER, "").split() or [""]
-    is_command = pytest_pid != str(os.getpid())  # pytest's own process checks each request
+    real, is_command = variables.get(REAL_CLUSTER, "").split()[1:], not is_pytest(variables)
     if not clusters and not (real and is_command):
         return variables
     others = (nodes_in(variables) or {*DEFAULT_ADDRESSES}).difference(",".join(clusters).split(","))
@@ -105,8 +114,33 @@ def _is_spare_port(url: str) -> bool:
     return found is not None and f"http://127.0.0.1:{found[1]}" not in DEFAULT_ADDRESSES
 
 
-def is_node(url: str, *, if_silent: bool) -> bool:
-    """Return whether a node listens at an address, and not nothing or a mock. Only a plain HTTP server can be asked.
+def is_pytest(variables: Mapping[str, str]) -> bool:
+    """Return whether this is pytest's own process during a fixture, in which the plugin checks each request."""
+    return variables.get(REAL_CLUSTER, "").partition(" ")[0] == str(os.getpid())
+
+
+def is_test_node(address: str) -> bool:
+    """Return whether ``raftkv.testing`` has started a node at an address, in this process or this run of pytest."""
+    if endpoint(address) not in TEST_ENDPOINTS and TEST_NODES in os.environ:
+        with suppress(OSError), open(os.environ[TEST_NODES], encoding="utf-8") as listed:  # the run may have ended
+            TEST_ENDPOINTS.update(listed.read().splitlines())
+    return endpoint(address) in TEST_ENDPOINTS
+
+
+def refusal_in_tests(url: str) -> str:
+    """Return why ``raftkv_session`` forbids requests to a URL, if it does. A silent server may be a busy node."""
+    if TEST_NODES not in os.environ or url in _MOCKS or is_test_node(url):
+        return ""
+    found = endpoint(url) in os.environ.get(REAL_CLUSTER, "").split() or is_node(url, if_silent=True)
+    if found is False:
+        _MOCKS.add(url)
+    return REFUSAL.format(url) if found else ""
+
+
+def is_node(url: str, *, if_silent: bool) -> bool | None:
+    """Return whether a node listens at an address, and not a mock; ``None`` if nothing does.
+
+    Only a plain HTTP server can be asked.
 
     :param if_silent: the result without a response in time. A mock may be waiting for the caller's event loop.
     """
@@ -114,7 +148,7 @@ def is_node(url: str, *, if_silent: bool) -> bool:
     from urllib.parse import urlsplit
 
     if url.startswith("unix:"):
-        return os.path.exists(url.removeprefix("unix:"))
+        return os.path.exists(url.removeprefix("unix:")) or None
     try:
         parts = urlsplit(url)
         port = parts.port or (443 if parts.scheme == "https" else 80)
@@ -123,11 +157,12 @@ def is_node(url: str, *, if_silent: bool) -> bool:
                 return True
             request = f"GET {parts.path.partition('/ns/')[0]}/health/live HTTP/1.1\r\nHost: {parts.netloc}\r\n"
             probe.sendall(f"{request}Connection: close\r\n\r\n".encode())
-            return b"\r\nx-raft-" in probe.recv(65536).lower()
+            response = probe.recv(65536)  # empty from a tunnel whose node is down
+            return b"\r\nx-raft-" in response.lower() if response else None
     except TimeoutError:
         return if_silent
     except OSError, ValueError:  # a request will fail as well
-        return False
+        return None
 
 
 def nodes_in(variables: Mapping[str, str]) -> set[str]:

@@ -1,4 +1,4 @@
-"""Lets children of ``multiprocessing`` get the present environment variables.
+"""Lets children of ``multiprocessing`` get the present environment variables of raftkv.
 
 By default, they get those that the fork server had at its start. Python has no public way to replace that server, so
 this uses private attributes, which ``test_fork_server`` pins. Setting another start method would miss a named context,
@@ -9,12 +9,35 @@ import os
 import sys
 from contextlib import suppress
 from copy import copy
+from functools import cache
+from multiprocessing.process import BaseProcess
 from typing import Any, Final
 from weakref import WeakKeyDictionary, finalize
 
 # A server that ends with its last child does not report that child's exit code, so each child keeps it running.
 _SERVERS: Final[WeakKeyDictionary[object, object]] = WeakKeyDictionary()
 _RETIRED: Final[set[int]] = set()  # process IDs whose status has not been collected
+
+
+@cache
+def pass_on_variables() -> None:
+    """From now on, retire the server before a child starts if the variables have changed since the last child.
+
+    No earlier moment would do, since a test can change them at any time.
+    """
+    start, last = BaseProcess.start, None
+
+    def start_with_variables(process: BaseProcess) -> None:
+        nonlocal last
+        names = [name for name in os.environ if name.startswith(("RAFTKV_", "PYTEST_RAFTKV_"))]
+        # raftkv_env lists the cluster of the run once more. Only during a test may the addresses be those of a mock.
+        words = {name: [*dict.fromkeys(os.environ.get(name, "").split())] for name in names}
+        if (present := (words, "PYTEST_CURRENT_TEST" in os.environ)) != last:
+            retire_fork_server()
+            last = present
+        start(process)
+
+    BaseProcess.start = start_with_variables  # type: ignore[method-assign,assignment]  # multiprocessing has no hook
 
 
 def retire_fork_server() -> None:

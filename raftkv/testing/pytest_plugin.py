@@ -89,7 +89,7 @@ def raftkv_env(request: pytest.FixtureRequest) -> Iterator[_Cluster]:
 
     A request to any other running cluster is not sent. It fails the test even if the error is caught, unless an earlier
     test has created the client. To distinguish a node from a mock, the fixture gets ``/health/live`` at such an
-    address. A server with TLS counts as a node.
+    address. A server with TLS counts as a node; in a child process, so does a silent one.
 
     All fixtures import Twisted's default reactor, so install any other one first.
 

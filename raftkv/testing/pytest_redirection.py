@@ -9,6 +9,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from tempfile import NamedTemporaryFile
 from traceback import walk_stack
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -17,9 +18,8 @@ import pytest
 
 from raftkv.client.api.handles import ElectionHandle
 from raftkv.client.operations.operation import ELECTIONS
-from raftkv.common.node_urls import TEST_CLUSTERS
+from raftkv.common.node_urls import TEST_CLUSTERS, TEST_NODES
 from raftkv.errors import LockNotHeld
-from raftkv.testing.fork_server import retire_fork_server
 from raftkv.testing.pytest_requests import RequestGuard
 from raftkv.testing.temporary_cluster import TemporaryCluster
 
@@ -40,8 +40,10 @@ class Redirection:
         config.add_cleanup(resources.close)
         # Registered last, so that it runs before the application's exit handlers.
         resources.callback(atexit.register, os.environ.update, NO_NODE)
-        self._cluster = resources.enter_context(cluster)
         patch = resources.enter_context(pytest.MonkeyPatch.context())
+        patch.setenv(TEST_NODES, resources.enter_context(NamedTemporaryFile(prefix="raftkv-")).name)  # noqa: SIM115
+        os.chmod(os.environ[TEST_NODES], 0o644)  # a child may run as another user
+        self._cluster = resources.enter_context(cluster)
         patch.setenv(TEST_CLUSTERS, "")
         resources.enter_context(guard.refusing())
         resources.enter_context(cluster.environment())
@@ -63,7 +65,6 @@ class Redirection:
         with pytest.MonkeyPatch.context() as patch:
             patch.setenv("RAFTKV_ADDRESSES", os.environ.get("RAFTKV_ADDRESSES", ""))
             yield
-        retire_fork_server()
 
     @contextmanager
     def emptied_cluster(self) -> Iterator[_Cluster]:

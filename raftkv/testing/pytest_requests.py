@@ -4,13 +4,14 @@ A request may come from the background, while an unrelated test runs. So a refus
 node listens at the address, or if an earlier test has created the client.
 
 It wraps the methods that make requests only while a fixture is active, so that other programs pay nothing for it.
+In a child process, the clients and the command refuse by themselves; see :mod:`raftkv.common.node_urls`.
 """
 
 import os
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
 from functools import cache, partial
-from typing import Any, Final
+from typing import Any
 from weakref import WeakKeyDictionary
 
 import pytest
@@ -23,12 +24,9 @@ from raftkv.client.routing.route import Route
 from raftkv.client.sending.address_checks import AddressChecks
 from raftkv.client.sending.call_runner import CallRunner
 from raftkv.client.sending.http_call import HTTPCall, HTTPRequest
-from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, endpoint, is_node, nodes_in
+from raftkv.common.node_urls import DEFAULT_ADDRESSES, REAL_CLUSTER, REFUSAL, endpoint, is_node, is_test_node, nodes_in
 from raftkv.errors import BadRequest
-from raftkv.testing.fork_server import retire_fork_server
-from raftkv.testing.temporary_cluster import is_test_node
-
-_ADVICE: Final = "use the fixture's client(), or from_env() with 'raftkv_session = true' in pytest's configuration"
+from raftkv.testing.fork_server import pass_on_variables
 
 
 class RequestGuard:
@@ -39,6 +37,7 @@ class RequestGuard:
 
     def __init__(self, config: pytest.Config, *, any_cluster: bool) -> None:
         self._any_cluster = any_cluster
+        self._pid = os.getpid()
         # In a worker of pytest-xdist, the main process has hidden the real addresses already.
         self._original = nodes_in(os.environ).union(os.environ.get(REAL_CLUSTER, "").split()[1:])
         self._refused: set[tuple[str, bool]] = set()  # since the last report: messages, and whether they fail the test
@@ -67,14 +66,13 @@ class RequestGuard:
             if not self._blocks:
                 self._patches.undo()
                 RPC_OBSERVERS.remove(self._check_native)
-                retire_fork_server()
 
     def note_variables(self) -> None:
         """During a block, count the present addresses of the environment as real too, as those of a ``.env`` file."""
         named = self._original | nodes_in(os.environ) or DEFAULT_ADDRESSES
         self._real = self._real | {endpoint(address) for address in named if not is_test_node(address)}
         self._patches.setenv(REAL_CLUSTER, " ".join([str(os.getpid()), *sorted(self._real)]))
-        retire_fork_server()
+        pass_on_variables()
 
     def _begin(self) -> None:
         self._real = set()
@@ -87,7 +85,7 @@ class RequestGuard:
             if isinstance(request, GiveUp) or not self._is_real(call.address, call._core.route):
                 return request
             is_older = self._creators.get(call._core.route, self._test) != self._test
-            return GiveUp(self._refusal(call.address, fails=not is_older and self._is_running(call.address)))
+            return GiveUp(self._refusal(call.address, fails=not is_older and bool(self._is_running(call.address))))
 
         async def check_unless_real(checks: AddressChecks) -> None:
             route = checks._core.route
@@ -105,15 +103,15 @@ class RequestGuard:
             return True
         if self._is_discovered and isinstance(route, DiscoveredRoute):
             return True
-        return self._any_cluster and self._is_node(address)
+        return self._any_cluster and bool(self._is_node(address))
 
     def _check_native(self, addresses: set[str]) -> None:
-        for address in sorted(addresses):
+        for address in sorted(addresses) if os.getpid() == self._pid else ():  # a fork is refused when it connects
             if self._any_cluster and not is_test_node(address) and is_node(f"rpc://{address}", if_silent=False):
                 raise self._refusal(address, fails=True)
 
     def _refusal(self, address: str, *, fails: bool) -> BadRequest:
-        message = f"a test has tried to use the real cluster at {address}, so nothing was sent; {_ADVICE}"
+        message = REFUSAL.format(address)
         self._refused.add((message, fails))
         return BadRequest(message)
 

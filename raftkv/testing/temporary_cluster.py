@@ -8,18 +8,18 @@ import tempfile
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any, Final, Protocol, Self
 
 from raftkv.client import sync
 from raftkv.client.sending.runtime import monotonic_clock
 from raftkv.common.free_ports import reserve_port
-from raftkv.common.node_urls import TEST_CLUSTERS, endpoint
-from raftkv.testing.fork_server import retire_fork_server
+from raftkv.common.node_urls import TEST_CLUSTERS, TEST_ENDPOINTS, TEST_NODES, endpoint
+from raftkv.testing.fork_server import pass_on_variables
 
 PATIENCE_SECONDS: Final = 30.0
 MEMORY_ADDRESS: Final = "http://localhost:1"  #: of the clients of a ``MemoryStore``, which connect to nothing
-_TEST_ENDPOINTS: Final = {endpoint(MEMORY_ADDRESS)}
+TEST_ENDPOINTS.add(endpoint(MEMORY_ADDRESS))
 _POLL_SECONDS: Final = 0.005
 _SETTINGS: Final = {  # quick elections and small files
     "raft.heartbeatInterval": "50ms",
@@ -75,12 +75,12 @@ class TemporaryCluster[Node: ClusterNode](ABC):
             peers = {name: free_address() for name in self._names}
             for name, address in peers.items():
                 raft = {"nodeID": name, "dataDir": f"{folder}/{name}", "bindAddr": address, "peers": peers}
-                _TEST_ENDPOINTS.add(rpc_address := free_address())
+                rpc_address = free_address()
                 own = {"httpAddr": free_address(), "rpcAddr": rpc_address, "raft": raft}
                 self.nodes.append(self._make_node({**self._settings, **own}))
+                _allow(self.nodes[-1].address, rpc_address, f"unix:{folder}/{name}/control.sock")
             self._start_nodes()
             wait_for("the nodes to be ready", lambda: all(node.is_ready for node in self.nodes))
-            _TEST_ENDPOINTS.update(map(endpoint, self.addresses))
             resources.enter_context(self._listed(is_current=False))
             resources.push(self._clients)
             self._resources = resources.pop_all()
@@ -113,16 +113,15 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         """
         if not self.nodes:  # an empty variable would select the default addresses
             raise RuntimeError("the cluster is not running; use 'with', or start() first")
+        pass_on_variables()
         hidden = _remove_variables()
         os.environ["RAFTKV_ADDRESSES"] = ",".join(self.addresses)
         try:
             with self._listed(is_current=True):
-                retire_fork_server()
                 yield self
         finally:
             _remove_variables()
             os.environ.update(hidden)
-            retire_fork_server()
 
     def leader(self) -> Node:
         """Wait until there is exactly one leader, and return it."""
@@ -139,14 +138,12 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         own = ",".join(self.addresses)
         if (others := os.environ.get(TEST_CLUSTERS)) is not None:
             os.environ[TEST_CLUSTERS] = f"{own} {others}" if is_current else f"{others} {own}"
-            retire_fork_server()
         try:
             yield
         finally:
             if own in (clusters := os.environ.get(TEST_CLUSTERS, "").split()):
                 clusters.remove(own)
                 os.environ[TEST_CLUSTERS] = " ".join(clusters)
-                retire_fork_server()
 
     def _start_nodes(self) -> None:
         for node in self.nodes:
@@ -162,9 +159,11 @@ class TemporaryCluster[Node: ClusterNode](ABC):
         """Return a node that is not started, from the content of its configuration file."""
 
 
-def is_test_node(address: str) -> bool:
-    """Return whether this process has started a node for tests at an address."""
-    return endpoint(address) in _TEST_ENDPOINTS
+def _allow(*addresses: str) -> None:
+    """Let all processes of this run of pytest use a node; only this process if it cannot write the file."""
+    TEST_ENDPOINTS.update(map(endpoint, addresses))
+    with suppress(OSError), open(os.environ.get(TEST_NODES, os.devnull), "a", encoding="utf-8") as listed:
+        listed.writelines(f"{endpoint(address)}\n" for address in addresses)
 
 
 def _remove_variables() -> dict[str, str]:

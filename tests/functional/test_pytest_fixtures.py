@@ -152,6 +152,128 @@ def test_chosen_cluster(request, monkeypatch):
     in_child(count)
     assert cluster.client().get("order") == "1"
 """
+_WORKER = """
+import asyncio, os
+from twisted.internet.defer import Deferred
+from raftkv.client import KVClient, aio, sync
+from raftkv.client.native import NativeClient
+from raftkv.errors import RaftKVError
+
+async def write(client):
+    try:
+        return (await client.increment("order")).value
+    except RaftKVError as error:
+        return str(error)
+    finally:
+        await client.close()
+
+def count(flavour, *addresses, **options):
+    if flavour == "blocking":
+        with sync.KVClient(*addresses, **options) as client:
+            try:
+                return client.increment("order").value
+            except RaftKVError as error:
+                return str(error)
+    if flavour == "asyncio":
+        return asyncio.run(write(aio.KVClient(*addresses, **options)))
+    from twisted.internet.selectreactor import SelectReactor
+    reactor, results = SelectReactor(), []
+    client = (NativeClient if flavour == "native" else KVClient)(*addresses, reactor=reactor, **options)
+    writing = lambda: Deferred.fromCoroutine(write(client)).addBoth(results.append).addBoth(lambda _: reactor.stop())
+    reactor.callWhenRunning(writing)
+    reactor.run(installSignalHandlers=False)
+    return results[0]
+
+def count_twice(address):
+    with sync.KVClient(address) as client:
+        return [client.increment("order").value for _ in range(2)]
+"""
+_GUARDED_CHILDREN = """
+import http.server, multiprocessing, os, subprocess, sys, threading
+from concurrent.futures import ProcessPoolExecutor
+import pytest
+import loader
+from worker import count, count_twice
+
+FLAVOURS = ["blocking", "asyncio", "twisted"]
+REAL, OTHER, OTHER_RPC = (os.environ[name] for name in ("REAL", "OTHER", "OTHER_RPC"))
+
+@pytest.fixture(scope="module", params=["forkserver", "fork"])
+def child(request):
+    with ProcessPoolExecutor(1, multiprocessing.get_context(request.param)) as pool:
+        pool.submit(abs, 0).result()
+        yield lambda *arguments, **options: pool.submit(*arguments, **options).result()
+
+def assert_refused(text):
+    assert "so nothing was sent" in text
+
+def command(*arguments):
+    return subprocess.run([sys.executable, "-m", "raftkv.cli", *arguments], capture_output=True, text=True)
+
+@pytest.mark.parametrize("flavour", FLAVOURS)
+@pytest.mark.parametrize("address", [REAL, OTHER.replace("127.0.0.1", "localhost")], ids=["real", "other"])
+def test_refused(child, flavour, address):
+    assert_refused(child(count, flavour, address))
+
+def test_native(child):
+    assert_refused(child(count, "native", OTHER_RPC))
+
+def test_younger_cluster(child, raftkv_cluster):
+    assert [child(count, flavour, raftkv_cluster.addresses) for flavour in FLAVOURS] == [1, 2, 3]
+    assert child(count, "native", raftkv_cluster.rpc_addresses) == 4
+
+@pytest.mark.parametrize("flavour", ["blocking", "native"])
+def test_discovered(child, flavour):
+    address = OTHER_RPC if flavour == "native" else OTHER.removeprefix("http://")
+    assert_refused(child(count, flavour, discover=f"dns:localhost:{address.partition(':')[2]}"))
+
+def test_outage(child):
+    assert "no success within" in child(count, "blocking", f"http://{loader.dead_address()}", timeout=0.2)
+
+class Mock(http.server.BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        body = b'{"value": 7, "revision": 1}'
+        self.wfile.write(b"HTTP/1.1 200 OK\\r\\nContent-Length: %d\\r\\n\\r\\n%s" % (len(body), body))
+
+def test_mock(child):
+    with http.server.HTTPServer(("127.0.0.1", 0), Mock) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        assert child(count_twice, f"http://127.0.0.1:{server.server_port}") == [7, 7]
+        server.shutdown()
+
+def test_commands(raftkv_cluster):
+    own, source = raftkv_cluster.addresses[0], f"dns:localhost:{OTHER.rpartition(':')[2]}"
+    assert command("set", "order", "1", "-a", own).returncode == 0
+    assert_refused(command("set", "order", "1", "-a", OTHER).stderr)
+    assert_refused(command("get", "order", "-a", REAL).stderr)
+    assert_refused(command("set", "order", "1", "--discover", source).stderr)
+    assert_refused(command("mirror", "--from", own, "--to", OTHER, "--check").stderr)
+"""
+_KEPT_SERVER = """
+import os
+import pytest
+from pool import in_child
+
+servers = set()
+
+@pytest.mark.parametrize("fixture", ["tmp_path", "raftkv_env", "raftkv_env", "raftkv_store", "tmp_path"])
+def test_kept(request, monkeypatch, fixture):
+    request.getfixturevalue(fixture)
+    monkeypatch.setenv("COLOUR", fixture)
+    servers.add(in_child(os.getppid))
+    assert len(servers) == 1
+
+def test_changed(monkeypatch):
+    assert in_child(os.getenv, "RAFTKV_NAMESPACE") is None
+    monkeypatch.setenv("RAFTKV_NAMESPACE", "shop")
+    assert in_child(os.getenv, "RAFTKV_NAMESPACE") == "shop"
+
+def test_restored():
+    assert in_child(os.getenv, "RAFTKV_NAMESPACE") is None
+"""
 _CHILDREN_WITHOUT_OPTION = """
 import os
 import pytest
@@ -804,6 +926,18 @@ class FixtureTests(FunctionalTestCase):
     def test_children(self) -> None:
         """A child of the default start method gets the variables of its moment, and an older pool still works."""
         self.assertIn("= 7 passed in", self.pytest(loader=_LOADER, pool=_POOL, test_it=_CHILDREN))
+
+    def test_addresses_in_children(self) -> None:
+        """A child is refused at other nodes, wherever it has their addresses from, and reaches younger test nodes."""
+        with LocalCluster() as other:
+            setup = f"import os; os.environ.update(OTHER={other.addresses[0]!r}, OTHER_RPC={other.rpc_addresses[0]!r})"
+            output = self.pytest(conftest=setup, loader=_LOADER, worker=_WORKER, test_it=_GUARDED_CHILDREN)
+            self.assertEqual(other.client().page().revision, 0, output)
+        self.assertIn("= 25 passed", output)
+
+    def test_fork_server(self) -> None:
+        """Tests share the fork server until one changes a variable of raftkv."""
+        self.assertIn("= 7 passed in", self.pytest(pool=_POOL, test_it=_KEPT_SERVER))
 
     def test_children_without_option(self) -> None:
         """Such a child is refused the real cluster only during raftkv_cluster, and follows ``environment()``."""

@@ -22,9 +22,9 @@ from raftkv.client.routing.retry import worth_retrying
 from raftkv.client.routing.route import NOT_VERIFIED, LateHandshakes, Refusals, Route
 from raftkv.common.dialing.host_endpoint import HostEndpoint
 from raftkv.common.dialing.host_names import LOOKUP_PENDING, NEW_OWNER
-from raftkv.common.node_urls import COMPARISON_SECONDS
+from raftkv.common.node_urls import COMPARISON_SECONDS, refusal_in_tests
 from raftkv.common.tls import REFUSED
-from raftkv.errors import AnonymousRefused, RaftKVError, Unauthenticated
+from raftkv.errors import AnonymousRefused, BadRequest, RaftKVError, Unauthenticated
 from raftkv.monitoring.rate_limited_log import RateLimitedLog
 from raftkv.protocols.connecting import ProtocolFactory
 from raftkv.protocols.handshake import Purpose, client_identity
@@ -320,6 +320,11 @@ class LeaderConnector:
     # -- a connection's life ---------------------------------------------------------------------------------------
 
     def _handshake_done(self, connection: RpcClientProtocol, address: str) -> None:
+        if refusal := refusal_in_tests(f"rpc://{address}"):
+            self._connecting = None
+            connection.close()
+            self._unreachable(BadRequest(refusal))
+            return
         if self._route.history_to_verify(address) not in ("", _history_of(connection)):
             self._route.not_verified(address)
             connection.refusal = NOT_VERIFIED

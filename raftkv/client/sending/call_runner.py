@@ -267,7 +267,7 @@ class CallRunner:
             check_timeout(timeout_seconds)
             if operation.wait_seconds:
                 # One attempt lasts for the whole wait: a request for a lock that is repeated can lose its place.
-                return HTTPCall(
+                return core.call_class(
                     core,
                     operation,
                     timeout_seconds=timeout_seconds + operation.wait_seconds,

@@ -4,6 +4,7 @@
 the results, and follows its decisions. :class:`Core` has the state that all calls of a client share.
 """
 
+import os
 from collections import Counter
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -21,9 +22,11 @@ from raftkv.client.routing.policy import RetryPolicy
 from raftkv.client.routing.retry import GiveUp, RetryAfter, RetryState, worth_retrying
 from raftkv.client.routing.route import Route
 from raftkv.client.routing.session import ClientSession, session_owner
+from raftkv.common.node_urls import TEST_NODES, is_pytest, refusal_in_tests
 from raftkv.common.tls import ClientTls
 from raftkv.errors import (
     AnonymousRefused,
+    BadRequest,
     KeyNotFound,
     NodeAlone,
     Outcome,
@@ -127,6 +130,7 @@ class Core:
         self.policy = policy
         self.random = SystemRandom() if random is None else random
         self.answer_seconds: float | None = None  #: moving average of writes
+        self.call_class = _ChildCall if TEST_NODES in os.environ and not is_pytest(os.environ) else HTTPCall
 
     @property
     def is_idle(self) -> bool:
@@ -184,7 +188,7 @@ class Core:
         else:
             least_seconds = _RESPONSE_TIMES * (self.answer_seconds or 0.0)
             attempt_seconds = self.policy.attempt_seconds(timeout_seconds, least_seconds)
-        return HTTPCall(self, operation, timeout_seconds, attempt_seconds, now)
+        return self.call_class(self, operation, timeout_seconds, attempt_seconds, now)
 
 
 class HTTPCall[T]:
@@ -416,7 +420,7 @@ class HTTPCall[T]:
 
     def repeated(self, now: float) -> HTTPCall[T]:
         """Return a call that repeats this one under the same sequence number. This one ends."""
-        repeat = HTTPCall(
+        repeat = type(self)(
             self._core,
             self._operation,
             timeout_seconds=self._core.policy.timeout_seconds,
@@ -448,3 +452,14 @@ class HTTPCall[T]:
         """Reset the deadline and the failure counts after a success."""
         self._retries.renew(now)
         self.deadline = self._retries.deadline
+
+
+class _ChildCall[T](HTTPCall[T]):
+    """A call in a child process of pytest with ``raftkv_session``, which must not reach a real cluster."""
+
+    def send(self, now: float) -> HTTPRequest | GiveUp:
+        request = super().send(now)
+        if isinstance(request, GiveUp) or not (refusal := refusal_in_tests(self.address)):
+            return request
+        self.declined()
+        return GiveUp(self._retries.abandoned(under_way=False, otherwise=BadRequest(refusal)))

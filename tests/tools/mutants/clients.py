@@ -446,6 +446,20 @@ MUTANTS = (
         hints=("tests.functional.test_pytest_fixtures",),
     ),
     Mutant(
+        name="child-reaches-real-cluster",
+        rule="A test's child process is refused at a node that raftkv.testing has not started.",
+        reference="our design",
+        edits=(Edit("raftkv/common/node_urls.py", " or is_node(url, if_silent=True)", ""),),
+        hints=("tests.functional.test_pytest_fixtures",),
+    ),
+    Mutant(
+        name="child-keeps-outdated-variables",
+        rule="The fork server is replaced after a variable of raftkv has changed.",
+        reference="our design",
+        edits=(Edit("raftkv/testing/fork_server.py", "!= last:", "and last is None:"),),
+        hints=("tests.functional.test_pytest_fixtures",),
+    ),
+    Mutant(
         name="secret-in-plain-text",
         rule="With a secret, an address without a scheme means https, except on the loopback.",
         reference="our design",
