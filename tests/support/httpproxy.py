@@ -1,4 +1,4 @@
-"""A reverse proxy for GET requests that sends each response in chunks, as nginx does after it has changed a body."""
+"""A reverse proxy for GET requests that sends each response in chunks, or without any length."""
 
 import threading
 from collections.abc import Iterator
@@ -12,6 +12,8 @@ class ChunkingProxy(ThreadingHTTPServer):
 
     :ivar forbidden: the paths that it refuses.
     :ivar keeps_alive: whether it accepts several requests on one connection.
+    :ivar has_chunks: without them, a body ends with its connection.
+    :ivar cuts: how many of the next such bodies lose their second half.
     :ivar ports: the client's port, for each request.
     """
 
@@ -21,6 +23,8 @@ class ChunkingProxy(ThreadingHTTPServer):
         self.node_address = node_url.removeprefix("http://")
         self.forbidden: set[str] = set()
         self.keeps_alive = True
+        self.has_chunks = True
+        self.cuts = 0
         self.ports: list[int] = []
 
 
@@ -41,6 +45,14 @@ class _Handler(BaseHTTPRequestHandler):
         for name, value in response.getheaders():
             if name.lower() not in ("content-length", "transfer-encoding", "connection"):
                 self.send_header(name, value)
+        if not self.server.has_chunks:
+            self.send_header("Connection", "close")
+            self.end_headers()
+            if self.server.cuts > 0:
+                self.server.cuts -= 1
+                body = body[: len(body) // 2]
+            self.wfile.write(body)
+            return
         self.send_header("Transfer-Encoding", "chunked")
         if self.close_connection or not self.server.keeps_alive:
             self.send_header("Connection", "close")

@@ -262,7 +262,10 @@ class _ProtocolPipe(asyncio.BufferedProtocol):
             raise OSError("the event loop of the connection has ended")
         if not self._received and not self._has_ended:
             self._reader = self._loop.create_future()
-            await self._reader
+            try:
+                await self._reader
+            finally:
+                self._reader = None
         if not self._received and self._problem is not None:
             raise copy(self._problem)  # the original would get a traceback that refers to this object
         if self._held_bytes >= _HELD_BYTES and not self._transport.is_closing():
@@ -287,7 +290,8 @@ class _ProtocolPipe(asyncio.BufferedProtocol):
     def buffer_updated(self, nbytes: int) -> None:
         self._received.append(bytes(_thread.buffer[:nbytes]))
         self._held_bytes += nbytes
-        if self._held_bytes >= _HELD_BYTES:
+        # uvloop drops the rest of a paused TLS connection at its end. A waiting reader takes the data in the next turn.
+        if self._held_bytes >= _HELD_BYTES and self._reader is None:
             self._transport.pause_reading()
         self._wake()
 

@@ -138,8 +138,12 @@ class _Collector(TwistedProtocol):
             return
         self._finished = True
         if isinstance(end := reason.value, ResponseDone | PotentialDataLoss):
-            headers = end.headers if isinstance(end, ParsedResponseDone) else _headers_of(self._response)
-            self.done.callback(Answer(status=self._response.code, headers=headers, body=b"".join(self._parts)))
+            if isinstance(end, ParsedResponseDone):
+                headers, may_be_cut = end.headers, end.may_be_cut
+            else:
+                headers, may_be_cut = _headers_of(self._response), isinstance(end, PotentialDataLoss)
+            body = b"".join(self._parts)
+            self.done.callback(Answer(status=self._response.code, headers=headers, body=body, may_be_cut=may_be_cut))
         else:
             self.done.errback(reason)
 

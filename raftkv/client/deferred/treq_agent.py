@@ -117,6 +117,7 @@ class ParsedResponseDone(ResponseDone):
 
     def __init__(self, answer: Answer) -> None:
         self.headers = answer.headers
+        self.may_be_cut = answer.may_be_cut
 
 
 class _Response:

@@ -23,11 +23,13 @@ class Answer:
     """An HTTP response.
 
     :ivar headers: by name in lower case; the last value if a header is repeated.
+    :ivar may_be_cut: whether only the end of the connection has ended the body, as behind a proxy that sends no length.
     """
 
     status: int
     headers: Mapping[str, str]
     body: bytes
+    may_be_cut: bool = False
 
 
 class _Error(Struct):

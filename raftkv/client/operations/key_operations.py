@@ -1,7 +1,8 @@
 """Operations on keys and ranges, on the history of the store, and the request that opens a watch."""
 
 from collections.abc import Callable, Mapping
-from typing import Final, NoReturn
+from dataclasses import replace
+from typing import Any, Final, NoReturn
 
 from raftkv.client.model import Counter, DeletedRange, Event, EventType, Page
 from raftkv.client.operations.answers import Answer
@@ -96,6 +97,11 @@ def get_bytes(key: bytes, reading: Reading) -> Operation[bytes | None]:
     return _get(key, reading, {"Accept": RAW}, _read_raw)
 
 
+def in_json(raw: Operation[Any]) -> Operation[Any]:
+    """Return an operation of :func:`get_bytes` with a response in JSON, which shows whether it was cut."""
+    return replace(raw, headers=_JSON_ONLY, read=lambda answer: decode(WireRecord, answer.body).to_record().value)
+
+
 def increment(key: bytes, by: int, ttl: float | None, fence: CheckedFence) -> Operation[Counter]:
     """Add to the decimal number that is the key's value."""
     return Operation(
@@ -163,6 +169,8 @@ def _read_raw(answer: Answer) -> bytes:
     found = answer.headers.get("content-type", "")
     if found.partition(";")[0].strip().lower() != RAW:
         raise UnexpectedAnswer(answer.status, f"Content-Type: found {found!r}, expected {RAW!r}")
+    if answer.may_be_cut:
+        raise UnexpectedAnswer(answer.status, "the value has no length, so it may be incomplete")
     return answer.body
 
 

@@ -41,7 +41,7 @@ from raftkv.errors import (
 # Results of the state machine, which are recorded with the sequence number and returned to a repeated write. A subclass
 # does not inherit this guarantee. Conflict lacks it: nodes also use its code to refuse a write before the log.
 _RECORDED_RESULTS: Final = (PreconditionFailed, LeaseNotFound, LockHeld, LockNotHeld, Compacted, FutureRevision)
-_RETRIED_STATUSES: Final = frozenset({502, 503, 504})  # from a proxy whose node is unavailable
+_RETRIED_STATUSES: Final = frozenset({408, 502, 503, 504})  # from a proxy: a late request, or an unavailable node
 
 
 @dataclass(slots=True)

@@ -14,6 +14,8 @@ from typing import Any, Final
 
 from raftkv.client.operations import Operation
 from raftkv.client.operations.answers import MAX_ANSWER_BYTES, Answer
+from raftkv.client.operations.key_operations import in_json
+from raftkv.client.operations.operation import RAW
 from raftkv.client.results import CertificateRefused, ClientClosed, DifferentClusters, NotReached, UnexpectedAnswer
 from raftkv.client.routing.addresses import leader_address, parse_addresses, split_namespace, url_of_socket
 from raftkv.client.routing.client_credentials import NO_CREDENTIALS, ClientCredentials
@@ -342,6 +344,12 @@ class HTTPCall[T]:
             # A proxy can replace a large response by an error of any status.
             if isinstance(error, UnexpectedAnswer) and self._shorten_for_proxy(error) and not worth_retrying(error):
                 return RetryAfter(0.0, f"{self._operation.description} at {self.address}: {error}")
+            if isinstance(error, UnexpectedAnswer) and answer.may_be_cut and answer.status == 200:
+                if self._operation.headers.get("Accept") == RAW:
+                    self._operation = in_json(self._operation)
+                    return RetryAfter(0.0)
+                if "x-raft-node" in answer.headers:  # and not the page of another server
+                    return self.broke(now, "the connection ended before the end of the response", maybe_received=True)
             return self._retries.failed(now, error, maybe_received=error.outcome == "unknown", answered=True)
         if self._needs_peers:
             self._core.route.comparison.found_peers(self.address)

@@ -4,6 +4,7 @@ It reuses connections, limits the size of responses, and tracks whether a server
 flavours connect and provide a :class:`Pipe`.
 """
 
+import math
 from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from functools import lru_cache
@@ -284,7 +285,8 @@ class _Connection:
         except (OSError, MalformedHttp) as error:
             raise ExchangeFailed(_reason(error), maybe_received=True) from error
         self.is_reusable = parser.is_reusable
-        return Answer(status=head.status, headers=head.headers, body=b"".join(parser.parts))
+        body = b"".join(parser.parts)
+        return Answer(status=head.status, headers=head.headers, body=body, may_be_cut=head.body_bytes == math.inf)
 
     async def open(self, data: bytes, progress: Progress) -> WireStream:
         """Send a request, and read the headers of the response."""

@@ -33,6 +33,19 @@ MUTANTS = (
         "client.test_loops",
     ),
     _mutant(
+        "waiting-reader-is-paused",
+        "A connection is not paused while a reader waits, since uvloop would drop its end.",
+        Edit("raftkv/client/aio/runtime.py", "_HELD_BYTES and self._reader is None:", "_HELD_BYTES:"),
+        "client.test_loops",
+    ),
+    Mutant(
+        name="cut-value-is-returned",
+        rule="A raw value that ends only with its connection is not returned.",
+        reference="our design",
+        edits=(Edit("raftkv/client/operations/key_operations.py", "if answer.may_be_cut:", "if False:"),),
+        hints=("tests.functional.test_cut_values",),
+    ),
+    _mutant(
         "deep-json-is-accepted",
         "JSON has at most 1,024 levels.",
         Edit("raftkv/client/operations/json_codec.py", "if len(data) > 2 * _MAX_DEPTH and", "if False and"),

@@ -329,6 +329,14 @@ class RetryTests(ClientTestCase):
         self.assertEqual(self.error_of(call, errors.RequestTimeout).outcome, "unknown")
         self.assertGreater(len(self.treq.sent), 3)
 
+    def test_late_request(self) -> None:
+        """A proxy's 408 is retried, with the same sequence number."""
+        call = self.client.set("k", "v")
+        self.treq.last.answer(408, b"<html>Your browser didn't send a complete request in time.</html>")
+        self.treq.last.answer(200, {"revision": 7})
+        self.assertEqual(self.successResultOf(call).revision, 7)
+        self.assertEqual(self.treq.sent[0].sequence, self.treq.sent[1].sequence)
+
 
 class OutcomeTests(ClientTestCase):
     """The outcome of a write that timed out."""

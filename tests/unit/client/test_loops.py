@@ -11,11 +11,12 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from typing import Any
+from unittest.mock import Mock
 
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv.client.aio import KVClient
-from raftkv.client.aio.runtime import _bounded, _ProtocolPipe
+from raftkv.client.aio.runtime import _HELD_BYTES, _bounded, _ProtocolPipe
 from raftkv.client.sending.http_connections import Progress
 from raftkv.client.sending.runtime import Flag
 from tests.unit.client.fakecluster import GUARD_SECONDS, FakeCluster
@@ -162,6 +163,24 @@ class LoopTests(SynchronousTestCase):
             receive(other, b"else")  # possible, since recv_into() releases the GIL
             thread.submit(moved.buffer_updated, 4).result()
             self.assertEqual(thread.submit(loop.run_until_complete, moved.read()).result(), b"mine")
+
+    def test_pause(self) -> None:
+        """A connection is paused only without a waiting reader, since uvloop drops the rest at the connection's end."""
+
+        async def receive() -> None:
+            pipe, size = _ProtocolPipe(), _HELD_BYTES // 2
+            pipe._transport = transport = Mock()
+            reading = asyncio.create_task(pipe.read())
+            await asyncio.sleep(0)
+            for _ in range(4):
+                pipe.buffer_updated(size)
+            self.assertEqual(len(await reading), 4 * size)
+            transport.pause_reading.assert_not_called()
+            for _ in range(2):
+                pipe.buffer_updated(size)
+            transport.pause_reading.assert_called_once()
+
+        asyncio.run(receive())
 
     def test_stop_from_another_thread_as_a_read_ends(self) -> None:
         """A stop that reaches the loop only after its read has ended causes no error in the loop."""
