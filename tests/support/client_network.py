@@ -69,6 +69,10 @@ class ListeningCluster(SimulatedCluster):
         self.addresses[name] = f"{host}:{int(port) + 1}"
         self.recover(name)
 
+    def listen(self, address: str, site: Factory, clock: Any) -> None:
+        """Serve a site at an address, in the process of a clock."""
+        self.streams.server(address, clock).listen(Factory.forProtocol(lambda: _Accepted(site)))
+
     def working_leader(self) -> str | None:
         """Return the leader if it belongs to a majority without faults."""
         leader = self.leader()
@@ -90,8 +94,7 @@ class ListeningCluster(SimulatedCluster):
             replica, config, PortEnvironment(clock=clock, wall_seconds=self.wall_seconds, random=random)
         )
         ports.authorizer.startService()
-        factory = Factory.forProtocol(lambda: _Accepted(ports.site))
-        self.streams.server(self.addresses[config.node_id], clock).listen(factory)
+        self.listen(self.addresses[config.node_id], ports.site, clock)
         return replica
 
 

@@ -180,7 +180,7 @@ class LeaderConnector:
             limits=replace(RPC_LIMITS, hello_seconds=hello_seconds),
         )
 
-    def _compare(self, addresses: Sequence[str], done: Callable[[], None]) -> None:
+    def _compare(self, addresses: Sequence[str], done: Callable[[], None], *, compares: bool = True) -> None:
         """Ask addresses for their clusters. A given node that is down is compared when it is used."""
         pending, seconds = set(addresses), self._policy.connect_timeout_seconds
         self._comparisons = [attempt for attempt in self._comparisons if not attempt.called]
@@ -191,7 +191,7 @@ class LeaderConnector:
                 done()
 
         for address in addresses:
-            greeted = partial(self._ask_for_history, address)
+            greeted = partial(self._ask_for_history if compares else self._note_node, address)
             attempt = self._connect(address, seconds).connect(
                 ProtocolFactory(partial(self._protocol, greeted, seconds))
             )
@@ -202,6 +202,12 @@ class LeaderConnector:
         closed: Deferred[None] = Deferred()
         self._track(protocol, address).when_closed(lambda: closed.callback(None))
         return closed
+
+    def _note_node(self, address: str, connection: RpcClientProtocol) -> None:
+        """Note the node in a hello. A removed one may still run beside a successor with the same ID."""
+        node = connection.peer_hello and connection.peer_hello.identity
+        self._route.reached(address, _history_of(connection), f"{node.node_id} {node.incarnation}" if node else None)
+        connection.close()
 
     def _ask_for_history(self, address: str, connection: RpcClientProtocol) -> None:
         """Note whether the node has a leader. That needs a login, so the hello is enough for the client's history."""
@@ -218,8 +224,7 @@ class LeaderConnector:
             connection.call("leader", {}, answered)
 
         if not self._route.is_given(address):
-            self._route.reached(address, history)
-            connection.close()
+            self._note_node(address, connection)
         elif (history == self._route.history and not comparison.is_due) or (host and host.dialing.is_remembered):
             connection.close()  # a remembered IP address may have a new owner, who must not get the credentials
         elif self._secret is None:
@@ -481,7 +486,7 @@ class LeaderConnector:
 
     def _check_members(self) -> None:
         self._members_timer = None
-        self._compare(self._route.unreached, lambda: None)
+        self._compare(self._route.unreached, lambda: None, compares=False)
 
     def _schedule_leader_check(self) -> None:
         if self._leader_check_timer is None:

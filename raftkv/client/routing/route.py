@@ -111,7 +111,8 @@ class Route:
 
     An address that a node advertises may lead elsewhere from the client's machine. So the given addresses define the
     cluster, and each connection to another one has to show the same history first; see :meth:`history_to_verify`.
-    So does a given address after its member has left, since any cluster can get that address next.
+    So does a given address after its member has left, since any cluster can get that address next. If it has left
+    the list, but shows the same node as a listed address, only the advertised address has changed, and it stays given.
     A member's address joins the given ones only after it has responded, since each unreachable one would delay calls.
 
     :param addresses: those that the user gave; at least one.
@@ -135,7 +136,9 @@ class Route:
         self.source_problem = ""
         self._follow_leader = follow_leader
         self.members = Members()
-        self._former: set[str] = set()  # given addresses that were listed earlier; a proxy's never is
+        self._unlisted: set[str] = set()  # given addresses that were listed earlier; a proxy's never is
+        self._former: set[str] = set()  # those of them that have not shown the node of a listed address
+        self._checked_nodes: dict[str, str] = {}  # by address; only of this history, and since the last list
         self._current = 0
         self._leader: str | None = None
         self._leader_term = 0
@@ -199,34 +202,43 @@ class Route:
 
     @property
     def unreached(self) -> list[str]:
-        """The addresses of members that need a check."""
+        """The addresses that need a check: of unused members, and all without a known node if a given one has left."""
+        if self._unlisted:
+            return [each for each in (*self.members.listed, *sorted(self._unlisted)) if each not in self._checked_nodes]
         return [address for address in self.members.listed if address not in self.addresses]
 
     def list_members(self, listed: Sequence[str], random: Random) -> None:
         """Note the addresses of all members."""
         left = set(self.members.listed).difference(listed)
         self._proven -= left
-        self._former = (self._former | left).difference(listed)
+        self._unlisted = (self._unlisted | left).difference(listed)
+        self._checked_nodes.clear()  # a member can move, and another cluster get its address
         self.members.update(listed, random)
         self._use(self.given)
 
     def reached(self, address: str, history: str, node_id: str | None = None) -> None:
-        """Note the history and the node that the check of a member's address has found."""
+        """Note the history and the node that the check of an address has found."""
         self._node_ids[address] = node_id
-        if history == self.history and address in self.members.listed:
+        if history != self.history:  # other clusters have the same IDs
+            return
+        if node_id:
+            self._checked_nodes[address] = node_id
+        if address in self.members.listed:
             self._proven.add(address)
-            self._use(self.given)
+        self._use(self.given)
 
     def _use(self, given: Sequence[str]) -> None:
         """Use these addresses, and after them those of the members that have responded."""
         current = self.addresses[self._current] if self.addresses else None
         learned = [each for each in dict.fromkeys(self.members.listed) if each in self._proven and each not in given]
         self.addresses, self._advertised = (*given, *learned), frozenset(learned)
-        self._former.intersection_update(given)
+        self._unlisted.intersection_update(given)
+        members = {self._checked_nodes.get(address) for address in self.members.listed} - {None}
+        self._former = {address for address in self._unlisted if self._checked_nodes.get(address) not in members}
         self._current = self.addresses.index(current) if current in self.addresses else len(self.addresses) - 1
         if current in self._former:
             self._rotate()
-        if not self.unreached:
+        if self._unlisted.issuperset(self.unreached):  # a removed node may never respond
             self.members.end_checks()
 
     def _rotate(self) -> None:
@@ -380,7 +392,7 @@ class Route:
             self.replacements += 1
             self._leader, self._leader_term, self._current = None, 0, self.addresses.index(address)
             self._proven.clear()
-            self.members, self._former = Members(), set()
+            self.members, self._unlisted = Members(), set()
             self._use(self.given)
         self.history, self._history_source = history, address
         comparison.note(address, history, has_leader=has_leader)

@@ -72,7 +72,7 @@ class AddressChecks:
         if self._core.route.members.is_outdated:
             with suppress(ExchangeFailed, Stopped, UnexpectedAnswer):  # the next check asks again
                 await self._list_members()
-        self._ask_all(self._core.route.unreached, lambda: None)
+        self._ask_all(self._core.route.unreached, lambda: None, compares=False)
 
     async def _list_members(self) -> None:
         core, members = self._core, self._core.route.members
@@ -108,7 +108,7 @@ class AddressChecks:
             self._core.route.comparison.end()
             over.set()
 
-    def _ask_all(self, addresses: Sequence[str], done: Callable[[], None]) -> None:
+    def _ask_all(self, addresses: Sequence[str], done: Callable[[], None], *, compares: bool = True) -> None:
         pending = set(addresses)
 
         def ended(address: str) -> None:
@@ -118,12 +118,12 @@ class AddressChecks:
 
         for address in addresses:
             try:
-                spawn(self._runtime, self._ask(address, ended))
+                spawn(self._runtime, self._ask(address, ended, compares=compares))
             except RuntimeError:  # without a thread, the address is compared when a call uses it
                 ended(address)
 
-    async def _ask(self, address: str, ended: Callable[[str], None]) -> None:
-        core, is_given = self._core, self._core.route.is_given(address)
+    async def _ask(self, address: str, ended: Callable[[str], None], *, compares: bool) -> None:
+        core, is_compared = self._core, compares and self._core.route.is_given(address)
         with suppress(ExchangeFailed, Stopped):  # a node that is down is compared when a call uses it
             probe = core.probe(address, "/health/live", core.policy.attempt_timeout_seconds)
             response = await self._runtime.open(probe, self._closing)
@@ -131,8 +131,9 @@ class AddressChecks:
             headers = response.headers
             if "x-raft-leader" in headers:  # otherwise it is the response of a proxy
                 history, has_leader = headers.get("x-raft-history", ""), bool(headers["x-raft-leader"])
-                if is_given:
+                if is_compared:
                     core.route.comparison.note(address, history, has_leader=has_leader)
-                else:
-                    core.route.reached(address, history, headers.get("x-raft-node"))
+                else:  # a removed node that still runs has an older list, and its successor may have the same ID
+                    is_current = headers.get("x-raft-members") == core.route.members.id
+                    core.route.reached(address, history, headers.get("x-raft-node") if is_current else None)
         ended(address)

@@ -17,7 +17,7 @@ MUTANTS = (
         name="member-of-other-history-is-used",
         rule="A member's address has to show the client's history.",
         reference="our design",
-        edits=(Edit(ROUTE, "history == self.history and address in", "address in"),),
+        edits=(Edit(ROUTE, "if history != self.history:  #", "if False:  #"),),
         hints=HINTS,
     ),
     Mutant(
@@ -25,6 +25,27 @@ MUTANTS = (
         rule="A given address whose member has left has to show the client's history.",
         reference="our design",
         edits=(Edit(ROUTE, " and address not in self._former\n", "\n"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="removed-node-counts-as-renamed",
+        rule="An address that has left the list stays given only if it shows the node of a listed address.",
+        reference="our design",
+        edits=(Edit(ROUTE, "self._checked_nodes.get(address) not in members", "address not in self._checked_nodes"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="renamed-node-is-not-asked-again",
+        rule="What the addresses have shown counts only until the list of members changes.",
+        reference="our design",
+        edits=(Edit(ROUTE, "self._checked_nodes.clear()", "pass"),),
+        hints=HINTS,
+    ),
+    Mutant(
+        name="removed-node-passes-for-its-successor",
+        rule="The ID of a node counts only with the present list of members.",
+        reference="our design",
+        edits=(Edit("raftkv/client/sending/address_checks.py", " if is_current else None", ""),),
         hints=HINTS,
     ),
     Mutant(
@@ -48,8 +69,8 @@ MUTANTS = (
         edits=(
             Edit(
                 "raftkv/client/native/leader_connector.py",
-                "reached(address, history)\n            connection.close()",
-                'reached(address, history)\n            connection.call("login", self._login_arguments(), ask)',
+                "if node else None)\n        connection.close()",
+                'if node else None)\n        connection.call("login", self._login_arguments(), lambda _: None)',
             ),
         ),
         hints=HINTS,

@@ -105,6 +105,7 @@ class RpcNetwork:
     """Nodes by address.
 
     :ivar nodes: who listens where; an address without a node refuses connections.
+    :ivar incarnations: in the hello at an address; by default, each address has its own.
     :ivar wires: every connection ever made.
     :ivar stalled: addresses that accept and then say nothing.
     """
@@ -114,6 +115,7 @@ class RpcNetwork:
     def __init__(self, clock: Clock) -> None:
         self.clock = clock
         self.nodes: dict[str, OneNode] = {}
+        self.incarnations: dict[str, str] = {}
         self.wires: list[Wire] = []
         self.stalled: set[str] = set()
 
@@ -149,7 +151,7 @@ class RpcNetwork:
             identity=Identity(
                 cluster_id="c0",
                 node_id="node1",
-                incarnation="i",
+                incarnation=self.incarnations.get(address, address),
                 raft_addr="h:1",
                 rpc_addr=address,
                 http_addr="h:3",

@@ -2,6 +2,7 @@
 
 import asyncio
 import gc
+import math
 import weakref
 from contextlib import closing
 from dataclasses import replace
@@ -20,6 +21,7 @@ from raftkv.errors import AnonymousRefused, RequestTimeout
 from raftkv.server import replica
 from tests import marks
 from tests.support.client_network import ADDRESSES, CLIENT_HOST, ClientReactor, ListeningCluster
+from tests.support.fake_node import FakeNode, ports_of
 from tests.unit.client import native_cases
 from tests.unit.client.fakecluster import FakeCluster
 from tests.unit.client.native_cases import A, B
@@ -277,6 +279,32 @@ class RetiredAddressTests(SimulatedTestCase):
         self.assertEqual(self.result(self.client.get("k")), "v")
         self.assertEqual(self.client._runner.core.route.foreign, "")
 
+    def test_renamed_member(self) -> None:
+        """If the node only advertises another address, the client continues there, as after a restore."""
+        self.cluster.move("n1")
+        self.clock.advance(2)
+        listening = self.cluster.streams.listening
+        listening[ADDRESSES["n1"]] = listening[self.cluster.addresses["n1"]]
+        self.use(self.client)
+        self.dialed.clear()
+        self.use(self.client, 40)
+        self.assertNotIn(ADDRESSES["n1"], self.dialed)  # the checks have ended
+        self.replace_cluster()
+        self.use(self.client, 1)
+        self.assertEqual(self.client._runner.core.route.history, "theirs")
+
+    def test_namesake(self) -> None:
+        """A removed node that still runs does not pass for a member with the same ID."""
+        node = FakeNode()
+        node.now = self.cluster.nodes["n1"].life.replica.leadership()
+        site = ports_of(node, self.cluster.nodes["n2"].life.clock).site
+        self.cluster.move("n1")
+        self.clock.advance(2)
+        self.cluster.listen(ADDRESSES["n1"], site, self.cluster.nodes["n2"].life.clock)
+        self.client._runner.core.route.failed(f"http://{ADDRESSES['n1']}", self.clock.seconds())
+        self.use(self.client, 8)
+        self.assertFalse(self.client._runner.core.route.is_given(f"http://{ADDRESSES['n1']}"))
+
     def test_present_member(self) -> None:
         """The client continues there, as after a restore."""
         self.replace_cluster()
@@ -369,6 +397,16 @@ class NativeTests(native_cases.NativeTestCase):
         self.elapse(5)
         self.assertEqual(self.successResultOf(call), "v")
 
+    def test_restore_after_renaming(self) -> None:
+        """The client continues at a given address whose node only advertises another one."""
+        self.network.incarnations[B] = A
+        self.node.rpc_addrs, self.node.leader_rpc_addr = (B, D), B
+        self.elapse(3)
+        self.replace_cluster()
+        call = self.client.get("k")
+        self.elapse(5)
+        self.assertIsNone(self.successResultOf(call))
+
     def test_restore_at_a_present_address(self) -> None:
         """The client continues there."""
         self.elapse(FIRST_CHECK_SECONDS)
@@ -421,6 +459,33 @@ class RouteTests(SynchronousTestCase):
         self.assertEqual(self.route.history_to_verify(A), "ours")
         self.list(A, B, C)
         self.assertEqual(self.route.history_to_verify(A), "")
+
+    def test_renamed(self) -> None:
+        """An address that has left the list is given while it shows a listed node of this history."""
+        self.route.list_members([B, C], Random(1))
+        self.assertCountEqual(self.route.unreached, [A, B, C])
+        self.route.reached(B, "ours", "n1")
+        for history, node_id, is_given in ("theirs", "n1", False), ("ours", "removed", False), ("ours", "n1", True):
+            self.route.reached(A, history, node_id)
+            self.assertEqual(self.route.is_given(A), is_given)
+
+    def test_renamed_and_moved(self) -> None:
+        """After the next change of the list, it has to show that again."""
+        self.route.list_members([B, C], Random(1))
+        for address in A, B:
+            self.route.reached(address, "ours", "n1")
+        self.route.list_members([C, D], Random(1))
+        self.route.reached(D, "ours", "n1")
+        self.assertFalse(self.route.is_given(A))
+
+    def test_silent_former_address(self) -> None:
+        """The checks go on until each member has responded, and do not wait for a removed node."""
+        self.route.members.heard(A, "2")
+        self.route.list_members([B, C], Random(1))
+        self.route.reached(B, "ours", "n2")
+        self.assertLess(self.route.members.due, math.inf)
+        self.route.reached(C, "ours", "n3")
+        self.assertEqual(self.route.members.due, math.inf)
 
     def test_proxy_introduces_a_history(self) -> None:
         """A given address that was never listed can do that after any change of the members."""
