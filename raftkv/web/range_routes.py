@@ -261,8 +261,11 @@ class RangeDocument:
         steps, left, bytes_left = self._steps, self._limit, self._max_bytes
         place = steps.beginning
         separator = b""
+        found = 0
         while True:
-            page = steps.page(place, left, min(bytes_left, STEP_BYTES))
+            # A step looks up as many records as it may return, even if a few large ones fill it.
+            most = min(2 * found or sys.maxsize, left or sys.maxsize)
+            page = steps.page(place, most, min(bytes_left, STEP_BYTES))
             listed = render(page, steps.request)
             if listed:
                 out += (separator, listed)
