@@ -16,7 +16,7 @@ RELATIVE_LINK = re.compile(r"(!?)\[([^]]*)\]\((?!https?:)([^)]*)\)")
 #: The sections of the README that ``START`` and ``END`` replace.
 CLONE_SECTIONS = ("## Run a node", "## Documentation")
 START = """
-It needs Linux and Python 3.14. After the installation, this starts three nodes in any folder, until Ctrl-C:
+It needs Linux and Python 3.15 or 3.14. After the installation, this starts three nodes in any folder, until Ctrl-C:
 
 ```console
 $ raftkv cluster
@@ -46,7 +46,7 @@ def without_clone(readme: str) -> str:
     """Return the README for a reader who has installed a wheel."""
     first, *sections = re.split(r"(?m)^(?=## )", readme)
     title, summary, *_ = first.split("\n\n")
-    kept = [section for section in sections if not section.startswith(CLONE_SECTIONS)]
+    kept = [section.replace(".venv/bin/", "") for section in sections if not section.startswith(CLONE_SECTIONS)]
     return "".join([f"{title}\n\n{summary}\n", START, *kept, END])
 
 

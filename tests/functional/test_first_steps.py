@@ -120,6 +120,9 @@ class FirstStepsTests(FunctionalTestCase):
                 self.assertEqual(comparable(printed), comparable(command.output))
         for code in re.findall(r"```python\n(.*?)```", text, re.DOTALL):
             self.output_of([*self.inside, sys.executable, "-c", code])
+        for inline in re.findall(r"`(\S*raftkv set .*?)`", text):
+            self.assertTrue(inline.startswith(".venv/bin/"), f"make cluster does not put {inline!r} on the path")
+            self.output_of(self.shell(inline))
         [stop] = re.findall(r"`(kill .*?)`", text)
         self.output_of(self.shell(stop))
 
