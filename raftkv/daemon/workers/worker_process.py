@@ -82,6 +82,9 @@ def run_worker(reactor: Any, link_descriptor: int, sockets_descriptor: int) -> N
     """Serve until the node closes the link, or ends."""
     use_monotonic_clock(reactor)
     tune_collector()
+    # glibc keeps twice the largest block that was freed. With less than this one, it would return the copies of a large
+    # response to the system after each request, and the page faults would take longer than the request.
+    bytes(4 * 1024 * 1024)
     worker = _Worker(reactor, socket.socket(fileno=sockets_descriptor))
     link = socket.socket(fileno=link_descriptor)
     worker.attach(link)
