@@ -48,7 +48,7 @@ _QUESTION: Final = (
 @click.option(
     "--adopt",
     is_flag=True,
-    help="Accept the machines and their data, although this copy of the folder does not know them.",
+    help="Accept the machines and their data, and replace their settings, although this copy does not know them.",
 )
 @mirror_option
 @folder_option
@@ -64,7 +64,7 @@ def deploy(mirror: str | None, dry_run: bool, path: Path, as_json: bool, yes: bo
     """
     with ExitStack() as cleanups:
         cleanups.enter_context(locked(path))
-        folder = ClusterFolder(path)
+        folder = ClusterFolder(path, adopts=choices["adopt"])
         builder = Builder(Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-"))), mirror)
         short = "/tmp" if os.access("/tmp", os.W_OK) else None  # TMPDIR may be too long for the path of a socket
         sockets = Path(cleanups.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-", dir=short)))
@@ -125,14 +125,20 @@ def _plan(
         arguments = ["-", "--config", str(folder.path / RECORD_FILE), *options]
         given = restore_.make_context("raftkv snapshot restore", arguments).params
         replay_target(given["archives"], given["to_revision"], given["to_time"])
+    if not adopt:
+        folder.refuse_unrecorded_change()
+    if backup or is_new:
+        folder.require_secrets(folder.record.hosts)
     deployment.connect(program, builder)
     if adopt:
         deployment.adopt_editions()
+    if adopt or folder.is_of_0_13:  # whose editions show that it has had the machines' settings
+        deployment.adopt_settings()
     if not backup and not is_new:
         return deployment.plan(emptied, adopts=adopt, restarts=restart)
     description = ""
     if backup:  # before the old cluster stops
-        # The keys may have come from the machines. Git ignores this suffix, in case a kill leaves the file.
+        # A folder of 0.11.0 has no such file yet. Git ignores this suffix, in case a kill leaves the file.
         with tempfile.NamedTemporaryFile(dir=folder.path, suffix=".keys") as keys:
             keys.write(folder.keys if any(each.encryption_key_file for each in folder.configs.values()) else b"")
             keys.flush()

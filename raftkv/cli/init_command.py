@@ -46,6 +46,7 @@ def init(hosts: Sequence[str], retire: Sequence[str], proxies: Sequence[str], pa
         folder = ClusterFolder(path, added=added, retired=retired, proxies=names)
         record = folder.record
         new = [host for host in record.hosts if not folder.certificates.node_path(node_id_of(host)).exists()]
+        folder.accept_edited_accounts()
         warnings = folder.issue_certificates() + folder.save()
     if (added or retired) and (count := len(record.hosts)) % 2 == 0:
         warnings.append(f"{count} nodes tolerate no more failures than {count - 1}; expected an odd number")

@@ -99,13 +99,14 @@ class ManualTests(DeployedClusterTestCase):
             self.assertIn("worker", self.on(host, "systemctl status --full --lines=0 raftkv"))
 
     def deploy_from_git(self) -> None:
-        """Two fresh clones deploy a committed setting, with neither the CA's key nor a bundle."""
-        saving, job = commands("The folder in git and CI")
+        """Two fresh clones deploy a committed setting, with neither a secret nor a bundle."""
+        workflow, *_ = blocks("deployment.md", "The folder in git and CI", "yaml")
+        commit = "git -c user.name=test -c user.email=test@example.org commit -qam cluster"
+        self.shell("git init -q", "git add raftkv-cluster", commit)
         self.add_settings("limits.maxLeases: 500\n")
-        commit = "git -c user.name=test -c user.email=test@example.org commit -qm cluster"
-        self.shell("git init -q", *saving, "git add raftkv-cluster", commit)
+        self.shell(commit)
         for name, expected in (("first", "limits.maxLeases (not set -> 500)"), ("second", "No machine needs a change")):
-            output = self.shell(f"git clone -q . {name}", f"cd {name}", "cp ../raftkv-cluster/secrets.tar.gz .", *job)
+            output = self.shell(f"git clone -q . {name}", f"cd {name}", workflow.partition("run: ")[2])
             self.assertIn(expected, output)
             self.assertEqual(self.shell(f"git -C {name} status --porcelain raftkv-cluster"), "")
 

@@ -194,7 +194,7 @@ class FolderTests(TrapTestCase):
         self.shell("rm -r copy", "cp -r raftkv-cluster copy")
         self.set_settings("limits.maxLeases: 500")
         self.shell("raftkv deploy", "rm -r raftkv-cluster", "mv copy raftkv-cluster")
-        self.assert_refused("newer copy of the folder")
+        self.assert_refused("limits.maxLeases: 500   # the folder has none")
         self.shell("raftkv deploy --adopt")
         self.assert_one_cluster()
 
@@ -280,10 +280,11 @@ class TakeoverTests(TrapTestCase):
         self.shell("raftkv init")
         edits = "auth.sessionTTL: 7200\nencryption.keyFile: /etc/raftkv/my.keys\n"
         self.set_settings((self.folder / "settings.yaml").read_text() + edits)
+        (self.folder / "raftkv.keys").write_text(keys)
         before = self.processes()
         self.assertIn(f"delete /home/ops/{A}/tls.key", self.shell("raftkv deploy"))
         self.assertEqual(self.processes(), before)
-        self.assertEqual((self.folder / "raftkv.keys").read_text(), keys)
+        self.assertEqual(self.on(A, "cat /etc/raftkv/my.keys"), keys.strip())
         self.assertEqual(self.shell("sha256sum raftkv-cluster/ca.key raftkv-cluster/*/*.key"), keys_before)
         self.assertIn("# mine", (self.folder / "0.11.0" / A / "node.yaml").read_text())
         self.assertIn("maxLeases: 500", self.on(A, f"cat {CONFIG}"))

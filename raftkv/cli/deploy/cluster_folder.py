@@ -12,16 +12,18 @@ import re
 import secrets
 import shlex
 import shutil
+import time
 from codecs import BOM_UTF8
-from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Final
 
+from raftkv.cli.deploy.folder_history import LOCAL_FILE, FolderHistory
 from raftkv.cli.deploy.folder_program import BUNDLES, WHEELS, FolderProgram
-from raftkv.cli.deploy.folder_record import RECORD_FILE, Record, node_id_of, read_record
+from raftkv.cli.deploy.folder_record import FORMAT, RECORD_FILE, Record, node_id_of, read_record
 from raftkv.cli.deploy.folder_settings import (
     SETTINGS_FILE,
     checked_config,
@@ -29,8 +31,18 @@ from raftkv.cli.deploy.folder_settings import (
     first_settings,
     plain_config,
     read_settings,
+    settings_in,
 )
-from raftkv.cli.deploy.machine.installer import DROP_IN, KEY_FILE, MANIFEST, SECRETS, UNITS, Manifest
+from raftkv.cli.deploy.machine.installer import (
+    DROP_IN,
+    KEY_FILE,
+    MANIFEST,
+    SECRETS,
+    UNITS,
+    Manifest,
+    needs_secrets,
+    secret_hash,
+)
 from raftkv.cli.deploy.machine.system import content
 from raftkv.cli.failures import Failure
 from raftkv.common.file_kinds import read_yaml_file
@@ -49,9 +61,11 @@ _ACCOUNTS: Final = "accounts.yaml"
 _TAKEN: Final = {
     *(RECORD_FILE, SETTINGS_FILE, KEY_FILE, _ACCOUNTS, WHEELS, BUNDLES, "admin.env", "alerts.yml", "prometheus.yml"),
     *(f"{prefix}ca.{suffix}" for prefix in ("", "next-", "old-") for suffix in ("crt", "key")),
-    *("crl.pem", "issued.pem", "users"),
+    *("crl.pem", "issued.pem", "users", LOCAL_FILE),
 }
 _OWN_FILES: Final = ("tls.crt", "tls.key", "http.crt", "http.key")  # the sources in the folder of a host
+#: The other names there, except the copies of secrets.
+_GENERATED: Final = ("ca.crt", "crl.pem", "node.yaml", "install.sh", "raftkv", MANIFEST, DROP_IN, *UNITS)
 _UNIT_WRITES: Final = ("/var/lib/raftkv", "/var/log/raftkv")
 _TARGETS_MARK: Final = '  # "raftkv init" updates this line'
 _SCRAPING: Final = f"""\
@@ -79,12 +93,20 @@ class ClusterFolder:
 
     :param added: further hosts, or present ones; likewise ``proxies``.
     :param retired: hosts to retire. So are those whose certificates are revoked.
+    :param adopts: whether a secret that this copy has not had replaces the recorded one, if the machines have it too.
+    :ivar is_of_0_13: whether 0.13.0 or an earlier release has written the record.
     :ivar configs: the configuration of each present host.
     :ivar keys: the content of the key file; empty if the folder has none.
     """
 
     def __init__(
-        self, path: Path, *, added: Sequence[str] = (), retired: Sequence[str] = (), proxies: Sequence[str] = ()
+        self,
+        path: Path,
+        *,
+        added: Sequence[str] = (),
+        retired: Sequence[str] = (),
+        proxies: Sequence[str] = (),
+        adopts: bool = False,
     ) -> None:
         self.path = path
         self.certificates = CertificateFolder(path, now=datetime.now(UTC))
@@ -99,6 +121,8 @@ class ClusterFolder:
             )
         self.record = Record(hosts=[], proxies=[]) if self.is_new else read_record(path)
         self._is_of_0_11 = not self.is_new and not self.record.editions
+        self.is_of_0_13 = self.record.format < FORMAT
+        self.record.format = FORMAT
         self.record.proxies = list(dict.fromkeys([*self.record.proxies, *proxies]))
         self._gone = self._change_hosts(added, retired)
         self._sources = {name: self._source(name) for name in (SETTINGS_FILE, _ACCOUNTS)}
@@ -118,6 +142,13 @@ class ClusterFolder:
                 raise ConfigurationError(f"{each} differs from {copies[0]}; merge them into {path / KEY_FILE}")
             self.keys = each.read_bytes()
         self.program = FolderProgram(path, self.record)
+        self._now = int(time.time())
+        self._history = FolderHistory(path, self._configs_of, now=self._now)
+        self._note_secrets(adopts=adopts)
+        for host in self.record.hosts if self.is_of_0_13 else ():  # these files stand for the runs of that release
+            with suppress(FileNotFoundError, UnicodeDecodeError, ConfigurationError):  # it is written again
+                earlier = settings_in((path / node_id_of(host) / "node.yaml").read_text(), "")
+                self._history.add(host, config_text(earlier, {}), time=0)
 
     def issue_certificates(self) -> list[str]:
         """Create the missing certificates, and revoke those of retired hosts; return warnings."""
@@ -144,6 +175,29 @@ class ClusterFolder:
             certificates.add_node(node_id_of(host), [host, *record.proxies])
         return warnings
 
+    def accept_edited_accounts(self) -> None:
+        """In a folder of 0.13.0, let ``accounts.yaml`` replace the file that this copy had at its last run."""
+        if self.is_of_0_13 and (hashes := self.record.secrets.get(_ACCOUNTS)):
+            earlier = {secret_hash(each.read_bytes()) for each in self.path.glob(f"*/{_ACCOUNTS}")}
+            hashes[:0] = sorted(earlier.difference(hashes))
+
+    def adopt_settings(self, host: str, config: str) -> None:
+        """Let this copy replace the values of a machine's ``node.yaml``."""
+        self._history.add(host, config, time=self._now)
+
+    def refuse_unrecorded_change(self) -> None:
+        """Fail if this copy would begin an edition, and may be a job's. No other copy would ever get that id."""
+        if self._fingerprint() != self.record.fingerprint and not any(self.path.glob("*ca.key")):
+            reason = "is from an earlier release" if self.is_of_0_13 else "lacks a change of a certificate or a secret"
+            advice = f"run 'raftkv init' in a copy that you keep, and commit {RECORD_FILE} if the folder is in git"
+            raise Failure(f"{self.path / RECORD_FILE} {reason}", "failed", advice=advice)
+
+    def require_secrets(self, hosts: Collection[str]) -> None:
+        """Fail unless this copy has all secrets of some present hosts."""
+        missing = {host: self._missing_secrets(host) for host in sorted(hosts)}
+        if problems := [f"{host}: {needs_secrets(names)}" for host, names in missing.items() if names]:
+            raise Failure("\n".join(problems), "failed")
+
     def files(self, host: str, *, config: str = "") -> dict[str, bytes]:
         """Return the folder of a host. A retired host gets that of a present one, without secrets.
 
@@ -164,6 +218,10 @@ class ClusterFolder:
             engine=settings.engine,
             key_file=settings.encryption_key_file,
             writable=_writable(settings),
+            kept=self._missing_secrets(host) if is_present else [],
+            secrets=record.secrets,
+            changes=self._history.changes(model),
+            git_problem=self._history.git_problem,
         )
         files = {name: data for name, data in self._content(model, config).items() if is_present or name not in SECRETS}
         return files | {MANIFEST: json.dumps(asdict(manifest), indent=1).encode()}
@@ -176,14 +234,17 @@ class ClusterFolder:
     def save(self) -> list[str]:
         """Write the record and all generated files; return warnings."""
         record = self.record
-        contents = [self._content(host) for host in record.hosts]
-        digest = hashlib.sha256(repr((contents, sorted(self.program.ids))).encode())
-        if digest.hexdigest() != record.fingerprint:
-            record.fingerprint = digest.hexdigest()
+        for host in record.hosts:
+            self._content(host)  # a mistake is reported before any file changes
+            self._history.add_present(host, config_text(self.settings[host], {}))
+        if (fingerprint := self._fingerprint()) != record.fingerprint:
+            record.fingerprint = fingerprint
             record.editions.append(secrets.token_hex(6))
-        ignored, own = (_FILES / "gitignore").read_bytes(), content(self.path / ".gitignore") or b""
-        if ignored.splitlines()[0] not in own:  # the user's lines come last, so they decide
-            _write(self.path / ".gitignore", ignored + own.removeprefix(BOM_UTF8))  # git skips it only at the start
+        own = content(self.path / ".gitignore") or b""
+        blocks = (_FILES / "gitignore").read_bytes().rstrip().split(b"\n\n")
+        if ignored := b"".join(each + b"\n\n" for each in blocks if each.splitlines()[0] not in own):
+            # The user's lines come last, so they decide. git skips a byte order mark only at the start.
+            _write(self.path / ".gitignore", ignored + own.removeprefix(BOM_UTF8))
         for name, data in {
             **{name: text.encode() for name, text in self._sources.items()},
             KEY_FILE: self.keys,
@@ -196,6 +257,7 @@ class ClusterFolder:
                     shutil.copytree(folder, self.path / "0.11.0" / folder.name, dirs_exist_ok=True)
             self._is_of_0_11 = False
         self.save_record()
+        _write(self.path / LOCAL_FILE, self._history.local_file())
         for host in record.retired:
             _remove_generated(self.path / node_id_of(host))
         for host in record.hosts:
@@ -207,7 +269,9 @@ class ClusterFolder:
             for name, data in files.items():
                 _write(folder / name, data)
         self._write_environment()
-        return [*self._write_prometheus(), *self._missing_names()]
+        command = self._history.untracking_command(_GENERATED)
+        tracked = [f"git tracks generated files; run this, and commit:\n  {command}"] if command else []
+        return [*self._write_prometheus(), *self._missing_names(), *tracked]
 
     def save_record(self) -> None:
         """Write only the record."""
@@ -248,6 +312,54 @@ class ClusterFolder:
             )
         return gone
 
+    def _missing_secrets(self, host: str) -> list[str]:
+        """Return the names of the secrets that a present host needs, and this copy lacks."""
+        folder = self.path / node_id_of(host)
+        is_missing = {
+            "tls.key": not (folder / "tls.key").exists(),
+            "http.key": (folder / "http.crt").exists() and not (folder / "http.key").exists(),
+            _ACCOUNTS: not self._sources[_ACCOUNTS],
+            KEY_FILE: self.configs[host].encryption_key_file and not self.keys,
+        }
+        return [name for name in SECRETS if is_missing[name]]
+
+    def _fingerprint(self) -> str:
+        """Return a hash that each copy computes alike, without secrets, and with any version of the command."""
+        record = self.record
+        names = [f"{node_id_of(host)}/{name}" for host in record.hosts for name in ("tls.crt", "http.crt")]
+        # git may change the line ends.
+        words = [(content(self.path / name) or b"").decode("latin-1").split() for name in ("ca.crt", "crl.pem", *names)]
+        present = sorted((name, hashes[-1]) for name, hashes in record.secrets.items())
+        return hashlib.sha256(json.dumps([record.hosts, words, sorted(self.program.ids), present]).encode()).hexdigest()
+
+    def _note_secrets(self, *, adopts: bool) -> None:
+        """Add edits of the secrets to the record, and refuse outdated files."""
+        for name, data in {_ACCOUNTS: self._sources[_ACCOUNTS].encode(), KEY_FILE: self.keys}.items():
+            if not data:
+                continue
+            present = secret_hash(data)
+            hashes = self.record.secrets.get(name, [present])
+            if hashes[-1] not in (present, self._history.secrets.get(name)):
+                if not adopts:
+                    raise ConfigurationError(
+                        f"{self.path / name} is outdated: {RECORD_FILE} records a content that this copy has not had. "
+                        "Get the file from the copy that has changed it last, or delete it, and the machines keep "
+                        "theirs. To edit it in a new copy, first run 'raftkv init' with the current file"
+                    )
+                hashes = []
+            self.record.secrets[name] = [*(each for each in hashes if each != present), present]
+            self._history.secrets[name] = present
+
+    def _configs_of(self, text: bytes | None) -> dict[str, str]:
+        """Return each host's ``node.yaml`` for an earlier ``settings.yaml``; none if that is missing or invalid."""
+        if text is None:
+            return {}
+        try:
+            settings = read_settings(text.decode(), SETTINGS_FILE, self.record.hosts, self.record.retired)
+        except ConfigurationError, UnicodeDecodeError:
+            return {}
+        return {host: config_text(each, {}) for host, each in settings.items()}
+
     def _is_revoked(self, host: str) -> bool:
         path = self.certificates.node_path(node_id_of(host))
         return path.exists() and self.certificates.is_revoked(read_certificates(path)[0])
@@ -262,20 +374,16 @@ class ClusterFolder:
         if name == SETTINGS_FILE:
             return first_settings(texts)
         default = "" if self.record.editions else (_FILES / name).read_text()  # it must not replace the user's accounts
-        return next((text for _, text in texts.values()), default)
+        hashes = self.record.secrets.get(name)
+        current = (text for _, text in texts.values() if not hashes or secret_hash(text.encode()) == hashes[-1])
+        return next(current, default)
 
     def _content(self, host: str, config: str = "") -> dict[str, bytes]:
         certificate = self.certificates.node_path(node_id_of(host))
         if not certificate.exists():
             raise ConfigurationError(f"{certificate} is missing; for a new certificate, run: raftkv init")
-        for each in (certificate, certificate.with_name("http.crt")):
-            if each.exists() and not (key := each.with_suffix(".key")).exists():
-                advice = f"git does not have it. Copy it from another copy of the folder, or delete {each.name}"
-                raise ConfigurationError(f"{key} is missing; {advice}, and run: raftkv init")
-        if not self._sources[_ACCOUNTS]:
-            advice = "git does not have it. Copy it from another copy of the folder, or from /etc/raftkv on a machine"
-            raise ConfigurationError(f"{self.path / _ACCOUNTS} is missing; {advice}")
-        read_key(certificate)  # a wrong key would fail only on its machine
+        if certificate.with_suffix(".key").exists():
+            read_key(certificate)  # a wrong key would fail only on its machine
         sources = [
             *(certificate.with_name(name) for name in _OWN_FILES),
             *(self.certificates.authority_path, self.certificates.revocation_path),
@@ -283,7 +391,8 @@ class ClusterFolder:
         ]
         files = {each.name: each.read_bytes() for each in sources if each.exists()}
         files |= {f"raftkv/cli/deploy/machine/{each.name}": each.read_bytes() for each in sorted(_MACHINE.glob("*.py"))}
-        files[_ACCOUNTS] = self._sources[_ACCOUNTS].encode()
+        if self._sources[_ACCOUNTS]:
+            files[_ACCOUNTS] = self._sources[_ACCOUNTS].encode()
         files["node.yaml"] = (config or config_text(self.settings[host], self.peers)).encode()
         if self.keys and self.configs[host].encryption_key_file:
             files[KEY_FILE] = self.keys
@@ -346,19 +455,8 @@ def _writable(config: NodeConfig) -> list[str]:
 def _remove_generated(folder: Path) -> None:
     """Remove the folder of a retired host, except the user's own files."""
     shutil.rmtree(folder / "raftkv", ignore_errors=True)
-    names = (
-        "tls.crt",
-        "tls.key",
-        "ca.crt",
-        "crl.pem",
-        "node.yaml",
-        "install.sh",
-        _ACCOUNTS,
-        KEY_FILE,
-        MANIFEST,
-        DROP_IN,
-    )
-    for path in (*folder.glob("*.whl"), *(folder / name for name in (*names, *UNITS))):
+    names = ("tls.crt", "tls.key", _ACCOUNTS, KEY_FILE, *_GENERATED)
+    for path in (*folder.glob("*.whl"), *(folder / name for name in names)):
         path.unlink(missing_ok=True)
     if folder.exists() and not any(folder.iterdir()):
         folder.rmdir()

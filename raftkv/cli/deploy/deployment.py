@@ -24,7 +24,7 @@ from raftkv.cli.deploy.cluster_folder import ClusterFolder
 from raftkv.cli.deploy.folder_program import Builder
 from raftkv.cli.deploy.folder_record import node_id_of
 from raftkv.cli.deploy.folder_settings import SETTINGS_FILE, config_text, settings_in
-from raftkv.cli.deploy.machine.installer import ACCOUNTS_ADVICE, KEY_FILE, Difference, Installer
+from raftkv.cli.deploy.machine.installer import ACCOUNTS_ADVICE, Difference, Installer
 from raftkv.cli.deploy.machine.node_service import StoredCluster
 from raftkv.cli.deploy.machine_survey import (
     MEMBER_FILES,
@@ -102,7 +102,7 @@ class Deployment:
         :param program: a clone, a wheel or bundles; empty for the folder's.
         """
         for host in self._record.hosts:
-            self._folder.files(host)  # a missing key is reported before ssh asks for anything
+            self._folder.files(host)  # a wrong key is reported before ssh asks for anything
         for host in (*self._record.hosts, *self._record.leaving):
             try:  # one after the other, since ssh may ask a question
                 self._architectures[host] = self._ssh.connect(host)
@@ -114,6 +114,7 @@ class Deployment:
         if program and present:
             self._folder.program.replace(program, set(present.values()), builder)
         self.survey(self._architectures)
+        self._folder.require_secrets(present.keys() - {*self.machines, *self.skipped})  # before a build for bare ones
         served = {*self.skipped, *(host for host, each in self.machines.items() if each.has_program)}
         needed = {present[host] for host in present.keys() - served if not self._folder.program.bundle(present[host])}
         for architecture in sorted(needed):
@@ -125,8 +126,6 @@ class Deployment:
                 self._skip(host, f"{host} has a node of another cluster")
             else:
                 self.warnings.append(f"the retired host {host} keeps {_REMAINS}")
-        if lacking := [host for host, each in self._folder.configs.items() if each.encryption_key_file]:
-            self._find_keys(lacking)
 
     def survey(self, hosts: Collection[str]) -> None:
         """Ask some machines for their state."""
@@ -156,6 +155,12 @@ class Deployment:
         """Accept the machines that another copy of the folder has installed."""
         present = [self.machines[host].edition for host in self._present() if not self.machines[host].is_foreign]
         self._record.editions[:0] = sorted(set(present) - {"", *self._record.editions})
+
+    def adopt_settings(self) -> None:
+        """Let the folder replace any value that the machines have."""
+        for host in self._present():
+            if self.machines[host].difference.settings:
+                self._folder.adopt_settings(host, self.machines[host].config)
         self.survey(list(self.machines))
 
     def plan_new_cluster(self, request: NewCluster) -> list[Step]:
@@ -321,20 +326,6 @@ class Deployment:
                 problems.append(f"To create {path} and the folder's accounts.yaml, run: raftkv init")
             raise Failure("\n".join(problems), "failed")
         return hosts
-
-    def _find_keys(self, hosts: Collection[str]) -> None:
-        """Take the key file from the machines, if the folder has none."""
-        if self._folder.keys:
-            return
-        found = {self.machines[host].keys for host in hosts if host in self.machines} - {""}
-        path = self._folder.path / KEY_FILE
-        if len(found) != 1:
-            remedy = f"copy it from another machine or a backup; for a first key, run: raftkv keys create {path}"
-            advice = f"merge them into {path}" if found else remedy
-            problem = "the machines have different key files" if found else "no machine that answers has it"
-            raise Failure(f"encryption.keyFile needs {path}, and {problem}", "failed", advice=advice)
-        self._folder.keys = found.pop().encode("latin-1")
-        self.survey(list(self.machines))
 
     def _skip_failed(self, host: str, error: Failure) -> None:
         if not isinstance(error, Unreachable):

@@ -110,8 +110,8 @@ class Builder:
     def wheel(self, source: Path) -> Path:
         """Return the wheel of a clone, or a given one."""
         if (source / ".git").exists() and shutil.which("git"):
-            status = subprocess.run(["git", "status", "--porcelain"], cwd=source, capture_output=True, check=False)
-            if status.stdout:
+            command = ["git", "--no-optional-locks", "status", "--porcelain"]  # otherwise it writes the index
+            if subprocess.run(command, cwd=source, capture_output=True, check=False).stdout:
                 self.warnings.append(f"{source} has uncommitted changes, which the machines get too")
         return build_wheel(source, self._scratch)
 

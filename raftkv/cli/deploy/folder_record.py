@@ -12,6 +12,7 @@ from raftkv.transport.certificate_authority import host_name
 
 INIT_FOLDER: Final = Path("raftkv-cluster")
 RECORD_FILE: Final = "cluster.json"
+FORMAT: Final = 2
 _LABEL: Final = r"(?!-)[a-z0-9_-]{1,63}(?<!-)"
 #: It is also the node's id, which limits its length. A number at the end is a mistyped IP address.
 _NAME: Final = re.compile(rf"(?=.{{1,128}}$)({_LABEL}\.)*(?![0-9]+$){_LABEL}")
@@ -24,15 +25,17 @@ class Record:
     :ivar proxies: further names for the certificates of the nodes.
     :ivar retired: all former hosts.
     :ivar leaving: those of them whose nodes may still be members.
-    :ivar editions: a random id for each content that the hosts' folders have had. Each machine stores the last one
-        that it has seen, so a copy of the folder that lacks this id is stale.
-    :ivar fingerprint: of the last content.
+    :ivar editions: a random id for each fingerprint and each restore. Each machine stores the last one that it has
+        seen, so a copy of the folder that lacks this id is stale.
+    :ivar fingerprint: of the hosts, the certificates, the program and the secrets, but not of the settings.
+    :ivar secrets: for ``accounts.yaml`` and ``raftkv.keys``, the hash of each content, the present one last.
     :ivar program_ids: of the program that the machines should run, with their architectures; empty until one has run
         it. Likewise its ``version``, and the ``wheel_id`` from which its bundles are built.
     :ivar has_started: whether the cluster is known to exist.
     :ivar cluster_id: of that cluster, if it is known; likewise ``history_id``.
     :ivar is_restoring: whether a restore has begun, and some machines may not have its data yet.
     :ivar authorities: the CAs that all machines have, the issuing one first.
+    :ivar format: 1 up to 0.13.0, whose editions also stand for the settings. That release refuses this field.
     """
 
     hosts: list[str]
@@ -41,6 +44,7 @@ class Record:
     leaving: list[str] = field(default_factory=list)
     editions: list[str] = field(default_factory=list)
     fingerprint: str = ""
+    secrets: dict[str, list[str]] = field(default_factory=dict)
     program_ids: dict[str, str] = field(default_factory=dict)
     version: str = ""
     wheel_id: str = ""
@@ -49,6 +53,7 @@ class Record:
     history_id: str = ""
     is_restoring: bool = False
     authorities: list[str] = field(default_factory=list)
+    format: int = FORMAT
 
 
 def read_record(folder: Path) -> Record:
@@ -60,6 +65,7 @@ def read_record(folder: Path) -> Record:
             fields["has_started"] = True
         if fields.get("wheel_id"):  # 0.12.0 has named its programs after the wheel
             fields.setdefault("program_ids", {fields["wheel_id"]: ""})
+        fields.setdefault("format", 1)
         for name in ("hosts", "proxies", "retired", "leaving"):
             if name in fields:
                 fields[name] = [checked_host(each) for each in fields[name]]

@@ -25,7 +25,6 @@ class Machine:
     :ivar is_marked: whether its node has had data, and so does not bootstrap.
     :ivar status: ``/v1/status`` of its node, or an error; likewise ``cluster``.
     :ivar config: the text of its ``node.yaml``.
-    :ivar keys: its key file in Latin-1, if the folder needs one and has none.
     :ivar key_copies: copies of ``tls.key`` in the homes of logins.
     """
 
@@ -43,7 +42,6 @@ class Machine:
     status: Mapping[str, Any]
     cluster: Mapping[str, Any]
     config: str
-    keys: str
     key_copies: list[str]
 
     @property

@@ -5,6 +5,7 @@ from tests.tools.mutants.mutant import Edit, Mutant
 PLAN = "tests.unit.cli.test_deploy_plan"
 FOLDER = "tests.unit.cli.test_folder_guards"
 RUNS = "tests.unit.cli.test_deploy_runs"
+GIT = "tests.unit.cli.test_deploy_from_git"
 INSTALLER = "tests.unit.cli.test_installer"
 
 
@@ -169,5 +170,69 @@ MUTANTS = (
         "if self.ids.keys().isdisjoint(record.program_ids):",
         "if False:",
         RUNS,
+    ),
+    _mutant(
+        "deploy-takes-an-outdated-secret",
+        "Only a copy that has had the recorded secret changes it.",
+        "cluster_folder.py",
+        "if hashes[-1] not in (present, self._history.secrets.get(name)):",
+        "if False:",
+        GIT,
+    ),
+    _mutant(
+        "installer-replaces-an-unknown-secret",
+        "A secret replaces only a content that the folder has had.",
+        "machine/installer.py",
+        "if hashes and secret_hash(present) not in hashes:",
+        "if False:",
+        GIT,
+    ),
+    _mutant(
+        "job-keeps-an-outdated-secret",
+        "A machine keeps a secret only if it has the recorded one.",
+        "machine/installer.py",
+        "return not hashes or secret_hash(present) == hashes[-1]",
+        "return True",
+        GIT,
+    ),
+    _mutant(
+        "job-installs-a-certificate-without-its-key",
+        "A certificate needs its key in the folder or on the machine.",
+        "machine/comparison.py",
+        "return found.public_key() == read_certificates(certificate)[0].public_key()",
+        "return True",
+        GIT,
+    ),
+    _mutant(
+        "job-begins-an-edition",
+        "A copy without a CA's key draws no id.",
+        "cluster_folder.py",
+        'and not any(self.path.glob("*ca.key")):',
+        "and False:",
+        GIT,
+    ),
+    _mutant(
+        "copy-undoes-a-revert",
+        "A copy replaces a value only if it had it since its last change.",
+        "machine/comparison.py",
+        "-1) < times.get(key, 0):",
+        "-1) < 0:",
+        GIT,
+    ),
+    _mutant(
+        "shallow-clone-changes-settings",
+        "What precedes a copy's history does not count.",
+        "machine/comparison.py",
+        "had.get(present.get(key), -1)",
+        "had.get(present.get(key), 2**40)",
+        GIT,
+    ),
+    _mutant(
+        "old-branch-undoes-a-setting",
+        "A commit counts only for the settings that it changes.",
+        "machine/comparison.py",
+        "if len(set(values)) == len(values):",
+        "if True:",
+        GIT,
     ),
 )

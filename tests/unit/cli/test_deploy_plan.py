@@ -20,7 +20,7 @@ def machine(cluster_id: str = "") -> dict:
         "difference": asdict(Difference(**lists, is_other_program=False, needs_restart=False, is_pending=False)),
         "stored": {"cluster_id": cluster_id, "history_id": "h", "former_cluster_id": ""} if cluster_id else None,
         **dict.fromkeys(("is_foreign", "is_marked", "is_removed", "is_running", "is_enabled"), False),
-        **dict.fromkeys(("edition", "config", "keys"), ""),
+        **dict.fromkeys(("edition", "config"), ""),
         "program_id": "p",
         "version": "1",
         "has_program": True,

@@ -11,11 +11,9 @@ from pathlib import Path
 from raftkv.cli import deploy_command
 from raftkv.cli.deploy import deployment, folder_program
 from tests import marks
-from tests.functional.manual_commands import blocks
 from tests.unit.cli.fake_machines import FakeSsh, MachinesInFoldersTestCase, write_program
 
 TIER = marks.long
-GIT_SECTION = "The folder in git and CI"
 GIT = ("git", "-c", "user.name=test", "-c", "user.email=test@example.org", "-c", "commit.gpgsign=false")
 
 
@@ -301,34 +299,6 @@ class TeamTests(MachinesInFoldersTestCase):
         (self.home / "clone/new.py").touch()
         self.assertIn("warning: clone has uncommitted changes", self.deploy("clone", "--dry-run"))
 
-    def test_clones(self) -> None:
-        """git gets no secret and no bundle. With the manual's archive of the secrets, each clone deploys."""
-        for name in ("app.token", "a/http.key"):
-            (self.folder / name).write_text("secret")
-        (self.home / ".gitignore").write_text("wheels/\n*.whl\n")
-        self.git("init")
-        self.git("add", "raftkv-cluster")
-        (self.folder / "a/http.key").unlink()
-        for name in self.git("ls-files").splitlines():
-            self.assertNotRegex(name, r"\.(key|keys|token|gz)$|accounts")
-        self.assertIn(".whl", self.git("ls-files"))
-        self.set_settings((self.folder / "settings.yaml").read_text().replace("500", "600"))
-        self.raftkv("init")
-        self.git("commit", "-am", "Allow more leases")
-        saving, job = (each.replace("$ ", "").splitlines() for each in blocks("deployment.md", GIT_SECTION, "console"))
-        subprocess.run(["sh", "-ec", saving[-1]], cwd=self.home, check=True)
-        self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
-        origin = self.home
-        for name in ("first", "second"):
-            self.git("clone", str(origin), str(origin / name))
-            self.home = origin / name
-            self.assertIn("tls.key is missing; git does not have it", self.deploy(status=1))
-            shutil.copy(self.folder / "secrets.tar.gz", self.home)
-            subprocess.run(["sh", "-ec", job[0]], cwd=self.home, check=True)
-            self.deploy(*job[1].split()[2:])
-            self.assertEqual(self.git("status", "--porcelain", "raftkv-cluster"), "")
-        self.assertIn("maxLeases: 600", self.a.path("/etc/raftkv/node.yaml").read_text())
-
     def test_own_gitignore(self) -> None:
         """A file that the user has written gets the secrets once, and its own lines still decide."""
         path = self.folder / ".gitignore"
@@ -359,10 +329,6 @@ class TeamTests(MachinesInFoldersTestCase):
         self.assertIn(b"reports", self.files()["accounts.yaml"])
         for name in ("accounts.yaml", "a/accounts.yaml"):
             (self.folder / name).unlink()
-        self.assert_refused("accounts.yaml is missing; git does not have it")
-        self.assert_no_change("accounts.yaml is missing; git does not have it")
-
-    def test_certificate_without_its_key(self) -> None:
-        """A clone that has only ``http.crt`` does not take its key from the machine."""
-        shutil.copy(self.folder / "a/tls.crt", self.folder / "a/http.crt")
-        self.assert_no_change("http.key is missing")
+        self.raftkv("init")
+        self.assertIn("No machine needs a change", self.deploy())
+        self.assertNotIn("accounts.yaml", self.files())

@@ -124,7 +124,7 @@ class LaterRunTests(InitTestCase):
         before = self.files()
         self.raftkv("init", "d.example")
         changed = {Path(name).name for name, data in before.items() if self.files()[name] != data}
-        self.assertEqual(changed, {*LISTS, "node.yaml", "install.json"})
+        self.assertEqual(changed, {*LISTS, "node.yaml", "install.json", "local.json"})
         for host in (*HOSTS, "d.example"):
             self.assertEqual(list(self.config(host).peers), [*HOSTS, "d.example"])
         self.assertIn("dns:kv.example", names_of(read_certificates(self.folder / "d.example/tls.crt")[0]))
@@ -145,8 +145,8 @@ class LaterRunTests(InitTestCase):
         self.assertEqual(changed - records, {"b.example/tls.crt", "b.example/tls.key"})
 
     def test_missing_keys(self) -> None:
-        """No new CA replaces a lost one, and a certificate without its key is reported."""
-        (self.folder / "a.example/tls.key").unlink()
+        """No new CA replaces a lost one, and a certificate with another key is reported."""
+        shutil.copy(self.folder / "b.example/tls.key", self.folder / "a.example")
         self.assert_refused("a.example/tls.key", *HOSTS)
         shutil.rmtree(self.folder / "a.example")
         self.raftkv("init")

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 from raftkv.cli.deploy.machine.installer import Installer
 from raftkv.cli.deploy.machine.system import InstallError
@@ -141,10 +142,36 @@ class ChangeTests(InstallerTestCase):
             file.write("auth.sessionTTL: 2h\n")
         self.assert_undone("auth.sessionTTL: 2h")
 
+    def test_newer_setting(self) -> None:
+        """The script has the command's guard, and shows the values."""
+        shutil.copytree(self.folder, self.home / "copy")
+        self.change("limits.maxLeases: 500")
+        self.install()
+        self.folder = self.home / "copy"
+        self.assert_undone("may be newer:\n  limits.maxLeases: 500   # the folder has none")
+
+    def test_missing_secrets(self) -> None:
+        """The script leaves the secrets that its folder lacks on the machine."""
+        for path in (*self.folder.glob("*/tls.key"), *self.folder.glob("**/accounts.yaml")):
+            path.unlink()
+        before = self.a.files()
+        self.change("limits.maxLeases: 500")
+        self.assertTrue(self.install())
+        changed = {Path(name).name for name, data in before.items() if self.a.files()[name] != data}
+        self.assertEqual(changed, {"node.yaml", "installed.json"})
+
+    def test_record_for_0_13(self) -> None:
+        """``installed.json`` has no field that the installer of 0.13.0 lacks, so that it can refuse its old folder."""
+        self.change("limits.maxLeases: 500")
+        self.install()
+        record = json.loads(self.a.path("/etc/raftkv/installed.json").read_text())
+        self.assertEqual(record.keys(), {"edition", "hashes", "configs", "pending"})
+
     def test_stale_and_foreign_folder(self) -> None:
         """Each is refused with its own remedy."""
         shutil.copytree(self.folder, self.home / "copy")
-        self.change("limits.maxLeases: 500")
+        self.raftkv("certs", "renew", "--days=366")
+        self.raftkv("init")
         self.install()
         self.folder = self.home / "copy"
         self.assert_undone("Use that copy; if it is lost, check the plan of 'raftkv deploy --adopt --dry-run'")

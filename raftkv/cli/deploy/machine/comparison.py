@@ -8,8 +8,11 @@ import json
 import os
 import sys
 from collections.abc import Iterator
+from functools import cache
 from pathlib import Path
-from typing import Any, Final
+from typing import TYPE_CHECKING, Any, Final
+
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
 from raftkv.config.config_file import PATH_KEYS, check_file
 from raftkv.config.settings_table import SETTINGS
@@ -19,9 +22,13 @@ from raftkv.errors import ConfigurationError
 from raftkv.persistence.key_file import load_keys
 from raftkv.transport.certificate_files import read_certificates, read_revocation_lists, revoked_serials
 
+if TYPE_CHECKING:
+    from raftkv.cli.deploy.machine.installer import Change
+
 _SETTINGS: Final = {each.key: each for each in SETTINGS}
 
 
+@cache
 def _values(text: str, name: str) -> dict[str, str]:
     """Return the settings of a file in one spelling, without the members."""
     document = YamlDocument.compose(text, name)
@@ -62,6 +69,30 @@ def _certificate_problems(given: Path, installed: Path, *, is_known: bool) -> It
         yield f"{installed}/crl.pem revokes more than the folder's; use the newest folder, or copy that file into it"
 
 
+def _is_key_of(key: Path, certificate: Path) -> bool:
+    try:
+        found = load_pem_private_key(key.read_bytes(), None)
+    except FileNotFoundError, ValueError, TypeError:
+        return False
+    return found.public_key() == read_certificates(certificate)[0].public_key()
+
+
+def _last_times(key: str, changes: list[Change]) -> dict[str | None, int]:
+    """Return when a copy of the folder can last show each value of a setting. ``None`` stands for no value."""
+    found: dict[str | None, int] = {}
+    for change in sorted(changes, key=lambda each: each["time"]):
+        values = [_values(text, "node.yaml").get(key) for text in (change["old"], change["new"]) if text is not None]
+        if len(set(values)) == len(values):  # a branch that changes other settings says nothing about this one
+            found |= dict.fromkeys(values, change["time"])
+    return found
+
+
+def _listed(keys: list[str], present: dict[str, str], wanted: dict[str, str]) -> str:
+    return "".join(
+        f"\n  {key}: {present.get(key, '(not set)')}   # the folder has {wanted.get(key, 'none')}" for key in keys
+    )
+
+
 def compare(request: dict[str, Any]) -> dict[str, Any]:
     """Return the findings for a request of the installer."""
     given, etc = Path(request["folder"]), Path(request["etc"])
@@ -76,10 +107,22 @@ def compare(request: dict[str, Any]) -> dict[str, Any]:
     if "raft.dataDir" in edited:  # undoing this edit would start the node without its data
         problems.append(f"{path} has another raft.dataDir. {request['data_advice']}")
     elif edits := [key for key in edited if key in changed]:
-        lines = "".join(
-            f"\n  {key}: {present.get(key, '(not set)')}   # the folder has {wanted.get(key, 'none')}" for key in edits
-        )
+        lines = _listed(edits, present, wanted)
         problems.append(f"{path} was edited on the machine. Put these values into settings.yaml, or undo that:{lines}")
+    times, newer = dict(request["times"]), []
+    for key in sorted({*keys, *wanted}) if request["is_known"] and path.exists() else ():
+        if any(each.get(key) != wanted.get(key) for each in earlier):  # also in a change that was killed
+            had = _last_times(key, request["changes"])
+            if key in changed and key not in edited and had.get(present.get(key), -1) < times.get(key, 0):
+                newer.append(key)
+            times[key] = max([times.get(key, 0), *(time for value, time in had.items() if value != wanted.get(key))])
+    if newer:
+        problems.append(
+            f"this copy of the folder would undo settings that may be newer:{_listed(newer, present, wanted)}\n"
+            "Pull them, or push them from the copy that has deployed them. A job needs git's history, as with "
+            "'fetch-depth: 0'. To replace them anyway, run 'raftkv deploy --adopt'"
+            + (f" ({request['git_problem']})" if request["git_problem"] else "")
+        )
     only_here = []
     if request["key_file"] and Path(request["key_file"]).exists() and (given / "raftkv.keys").exists():
         new_keys, old_keys = (load_keys(str(each)).by_id for each in (given / "raftkv.keys", request["key_file"]))
@@ -91,7 +134,13 @@ def compare(request: dict[str, Any]) -> dict[str, Any]:
         "settings": {key: [each.get(key) or "not set" for each in (present, wanted)] for key in changed},
         "unconfirmed": [key for key in edited if key not in changed and _needs_restart(key)],
         "needs_restart": any(map(_needs_restart, changed)),
+        "times": times,
         "keys_only_here": only_here,
+        "other_private_keys": [
+            name
+            for name in request["kept"]
+            if name.endswith(".key") and not _is_key_of(etc / "tls" / name, (given / name).with_suffix(".crt"))
+        ],
         "has_list_of_old_ca": any(each.issuer not in issuers for each in read_revocation_lists(etc / "tls/crl.pem")),
     }
 

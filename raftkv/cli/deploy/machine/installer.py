@@ -1,7 +1,8 @@
 """Makes this machine equal to the folder of its host, and carries out the other requests of ``raftkv deploy``.
 
 ``installed.json`` records what the folder has installed, so that an edit on the machine can be recognized. A change is
-noted there before it is made, so the next run completes one that a crash has interrupted.
+noted there before it is made, so the next run completes one that a crash has interrupted. It gets no further field,
+since the installer of 0.13.0 could not read it. ``settings-times.json`` has the time of each setting's last change.
 """
 
 import difflib
@@ -13,8 +14,9 @@ import sys
 import time
 from collections.abc import Sequence
 from dataclasses import asdict, dataclass, field, replace
+from functools import cache
 from pathlib import Path
-from typing import Any, Final, Literal
+from typing import Any, Final, Literal, TypedDict
 
 from raftkv.cli.deploy.machine.node_service import NodeService
 from raftkv.cli.deploy.machine.programs import LACKS_PROGRAM, LacksProgram, Programs, version_of
@@ -41,16 +43,30 @@ SECRETS: Final = ("tls.key", "http.key", "accounts.yaml", KEY_FILE)
 Scope = Literal["members", "all"]
 
 
+class Change(TypedDict):
+    """A step in the history of a copy of the folder, as two texts of ``node.yaml``. An unknown one is ``None``.
+
+    :ivar time: in seconds since 1970. The copy had both values of each differing setting then.
+    """
+
+    old: str | None
+    new: str | None
+    time: int
+
+
 @dataclass(frozen=True, kw_only=True)
 class Manifest:
     """``install.json`` in the folder of a host.
 
-    :ivar editions: a random id for each content that the cluster's folder has had, the present one last.
+    :ivar editions: of the cluster's record, the present one last; likewise the hashes of each of its ``secrets``.
     :ivar plain_config: ``node.yaml`` without any settings, as 0.11.0 wrote it.
     :ivar leaving: retired nodes that may still be members.
     :ivar peers: host and Raft port of the other nodes.
     :ivar may_bootstrap: whether the cluster may not exist yet.
     :ivar program_ids: each of these counts as the folder's program. Empty if it has none; likewise ``key_file``.
+    :ivar kept: the secrets that this copy of the folder lacks. The machine keeps its own.
+    :ivar changes: the history of the settings in this copy.
+    :ivar git_problem: why that history has no commits; empty if git works.
     """
 
     node_id: str
@@ -63,6 +79,10 @@ class Manifest:
     engine: str
     key_file: str
     writable: list[str]
+    kept: list[str]
+    secrets: dict[str, list[str]]
+    changes: list[Change]
+    git_problem: str
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -103,6 +123,21 @@ def _hash(data: bytes | None) -> str:
     return "" if data is None else hashlib.sha256(data).hexdigest()
 
 
+@cache
+def secret_hash(data: bytes) -> str:
+    """Return the hash of a secret file. It is slow, since git gets it, and the file's only secret may be a password."""
+    return hashlib.scrypt(data, salt=b"raftkv-cluster", n=2**14, r=8, p=1, dklen=16).hex()
+
+
+def needs_secrets(names: Sequence[str]) -> str:
+    """Return the refusal of a run that needs some secrets."""
+    first_key = f"; for a first key, run 'raftkv keys create raftkv-cluster/{KEY_FILE}'" if KEY_FILE in names else ""
+    return (
+        f"this run needs {', '.join(names)}, which git does not have, and this copy of the folder lacks. "
+        f"Run it in a copy with the current files, such as the one that has created or changed them{first_key}"
+    )
+
+
 class Installer:
     """The folder of a host on its machine. The public methods are the requests of ``raftkv deploy``."""
 
@@ -113,6 +148,7 @@ class Installer:
         self._programs = Programs(system)
         self._etc = etc = system.path("/etc/raftkv")
         self._mark = etc / "has-data"  # with it, an empty node never bootstraps
+        self._times = etc / "settings-times.json"
         self._manifest = Manifest(**json.loads((folder / MANIFEST).read_bytes()))
         self._record = _Record(**json.loads(content(etc / "installed.json") or "{}"))
         self._key_file = system.path(self._manifest.key_file)
@@ -120,20 +156,24 @@ class Installer:
         self._findings: dict[str, Any] = {}  # of the last comparison
         self._compared_with: Path | None = None
         http_files = [
-            name for name in _HTTP_FILES if (folder / name).exists() or any(self._record.hashes.get(name, ()))
+            name
+            for name in _HTTP_FILES
+            if (folder / name).exists() or name in self._manifest.kept or any(self._record.hashes.get(name, ()))
         ]
         self._targets = {
             **{name: etc / "tls" / name for name in ("ca.crt", "tls.key", "tls.crt", "crl.pem", *http_files)},
-            **({KEY_FILE: self._key_file} if (folder / KEY_FILE).exists() else {}),
+            **({KEY_FILE: self._key_file} if self._manifest.key_file else {}),
             **{name: units / name for name in UNITS},
             DROP_IN: units / "raftkv.service.d" / DROP_IN,
             **{name: etc / name for name in ("accounts.yaml", "node.yaml")},
         }
+        self._kept = {name: self._targets.pop(name) for name in self._manifest.kept}
+        if not (folder / KEY_FILE).exists():  # never remove the machine's
+            self._targets.pop(KEY_FILE, None)
 
     def survey(self) -> dict[str, Any]:
         """Return the state of the machine, and change nothing."""
         manifest, program = self._manifest, self._programs.installed()
-        needs_keys = manifest.key_file and KEY_FILE not in self._targets
         homes = {line.split(":")[5] for line in self._system.run("getent", "passwd").splitlines()}
         copies = (self._system.path(f"{home}/{manifest.node_id}/tls.key") for home in homes)
         return {
@@ -151,7 +191,6 @@ class Installer:
             "status": self.call("GET", "/v1/status"),
             "cluster": self.call("GET", "/v1/cluster"),
             "config": self._config(),
-            "keys": (content(self._key_file) or b"").decode("latin-1") if needs_keys else "",
             "key_copies": sorted(str(each) for each in copies if os.path.exists(each)),
         }
 
@@ -245,7 +284,7 @@ class Installer:
         :param program_id: of the given bundle; empty for the folder's program.
         """
         for name in _REQUIRED:
-            if not content(self._folder / name):
+            if name not in self._kept and not content(self._folder / name):
                 raise InstallError(f"{self._folder / name} is missing or empty; copy the whole folder")
         if program_id:
             self._manifest = replace(self._manifest, program_ids=[program_id])
@@ -308,11 +347,17 @@ class Installer:
                 "installed_texts": record.configs or [manifest.plain_config],
                 "key_file": manifest.key_file and str(self._key_file),
                 "data_advice": DATA_ADVICE,
+                "kept": manifest.kept,
+                "changes": manifest.changes,
+                "times": json.loads(content(self._times) or "{}"),
+                "git_problem": manifest.git_problem,
             }
             script = Path(__file__).with_name("comparison.py")
             output = self._system.run(program / "bin/python", "-I", script, input=json.dumps(request))
             self._findings = json.loads(output)
-        problems = [*self._findings.get("problems", ()), *filter(None, map(self._edit_of, files))]
+        problems = [*self._findings.get("problems", ()), *filter(None, map(self._reason_to_keep, files))]
+        if needed := [name for name in self._kept if not self._has_secret(name)]:
+            problems.append(needs_secrets(needed))
         if record.edition not in ("", *manifest.editions):
             problems = [_FOREIGN if self._is_foreign() else _STALE]
         elif (path := self._targets["node.yaml"]).exists() and not (record.edition or self._targets["ca.crt"].exists()):
@@ -329,14 +374,33 @@ class Installer:
             is_pending=bool(record.pending),
         )
 
-    def _edit_of(self, name: str) -> str:
+    def _has_secret(self, name: str) -> bool:
+        """Return whether the machine has the current content of a secret that the folder lacks."""
+        present, hashes = content(self._kept[name]), self._manifest.secrets.get(name)
+        if not present or name in self._findings.get("other_private_keys", ()):
+            return False
+        return not hashes or secret_hash(present) == hashes[-1]
+
+    def _reason_to_keep(self, name: str) -> str:
         """Return why a file that differs from the folder's must stay; empty if it can be replaced."""
-        path = self._targets[name]
-        present = content(path)
-        if present is None or _hash(present) in self._record.hashes.get(name, ()):
+        path, hashes = self._targets[name], self._manifest.secrets.get(name)
+        if (present := content(path)) is None:
             return ""
+        if _hash(present) not in self._record.hashes.get(name, ()) and (edit := self._edit_of(name, present)):
+            return edit
+        if hashes and secret_hash(present) not in hashes:
+            return (
+                f"the folder has never had the content of {path}, so its {name} may be outdated. Copy the machine's "
+                "file into the folder, and run 'raftkv init' before any edit. If the machine's is the outdated one, "
+                "move it aside"
+            )
+        return ""
+
+    def _edit_of(self, name: str, present: bytes) -> str:
+        """Return why a file that the folder has not installed must stay; empty if it can be replaced."""
+        path = self._targets[name]
         if name == KEY_FILE and (keys := self._findings.get("keys_only_here")):
-            return f"only {path} has the key {', '.join(keys)}; add it to the folder's {KEY_FILE}"
+            return f"only {path} has the key {', '.join(keys)}; copy that file to the folder's {KEY_FILE}"
         if name in UNITS or name == DROP_IN:
             wanted = (content(self._folder / name) or b"").decode().splitlines()
             lines = difflib.unified_diff(wanted, present.decode(errors="replace").splitlines(), n=0)
@@ -414,6 +478,8 @@ class Installer:
             raise InstallError(f"{error}\nThe change is undone.") from None
         if scope == "all" and starts:
             self._node.enable()
+        if scope == "all" and (times := self._findings.get("times")):  # any earlier, a failed run could not be repeated
+            self._system.put(self._times, json.dumps(times, indent=1).encode())
         self._save(done)
         self._findings, self._compared_with = {}, None
         if program:

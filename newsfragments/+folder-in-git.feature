@@ -1,0 +1,1 @@
+A job that runs ``raftkv deploy`` from git needs no secrets: each machine keeps those that the job lacks. A change of a setting changes only ``settings.yaml``, so reverts, merges, squashes and rebases work. A copy of the folder that would undo a newer setting is refused, with the values.
