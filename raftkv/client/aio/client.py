@@ -3,8 +3,8 @@
 import inspect
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from datetime import time, timedelta
-from types import FunctionType, MethodType, TracebackType
-from typing import Any, Concatenate, Final, Self
+from types import CoroutineType, FunctionType, MethodType, TracebackType
+from typing import Any, Concatenate, Final, Protocol, Self, overload
 
 from raftkv.client.aio.runtime import AsyncioRuntime
 from raftkv.client.api.calls import Calls
@@ -18,6 +18,7 @@ from raftkv.client.api.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    Method,
     SettingsHandle,
     WatchHandle,
     documented,
@@ -44,25 +45,42 @@ _PLAIN_FUNCTION: Final = (
 
 def coroutine[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
-) -> Callable[Concatenate[Any, P], Coroutine[Any, Any, T]]:
+) -> Method[P, CoroutineType[Any, Any, T]]:
     """Make a method that runs a coroutine of the object's program."""
 
     async def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
         return await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
 
-    return documented(call, method, "{}")
+    return documented(call, method, "{}")  # type: ignore[arg-type]  # mypy has no CoroutineType for async def
 
 
-def coroutine_self[**P, S: Handle[Any]](
+class _SelfMethod[**P](Protocol):
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+    @overload
+    def __get__[S](
+        self, instance: None, owner: type[S], /
+    ) -> Callable[Concatenate[S, P], CoroutineType[Any, Any, S]]: ...
+    @overload
+    def __get__[S](self, instance: S, owner: type | None = None, /) -> Callable[P, CoroutineType[Any, Any, S]]: ...
+
+
+def coroutine_self[**P](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
-) -> Callable[Concatenate[S, P], Coroutine[Any, Any, S]]:
+) -> _SelfMethod[P]:
     """Make a method that runs a coroutine of the object's program, and returns the object."""
 
-    async def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
+    async def call(self: Handle[Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         await hooked(self, method.__name__, method)(self._use(), *args, **kwargs)
         return self
 
-    return documented(call, method, "Self")
+    return documented(call, method, "Self")  # type: ignore[arg-type]  # as in coroutine()
+
+
+def coroutine_enter[S](
+    method: Callable[[Any], Coroutine[Any, Any, object]],
+) -> Callable[[S], CoroutineType[Any, Any, S]]:
+    """Make ``__aenter__``, with a type from which pyright infers the result of an exit stack."""
+    return coroutine_self(method)  # type: ignore[return-value]  # it is a function
 
 
 def _warn_if_plain(work: Callable[..., object], verb: str) -> None:
@@ -105,7 +123,7 @@ class Watch(WatchHandle, _Iterator[Event]):
     ready = coroutine(WatchProgram.ready)
     next_batch = coroutine(WatchProgram.next_batch)
     next_revision = coroutine(WatchProgram.next_revision)
-    __aenter__ = coroutine_self(WatchProgram.ready)
+    __aenter__ = coroutine_enter(WatchProgram.ready)
     __aexit__ = coroutine(WatchProgram.leave)
 
 
@@ -118,7 +136,7 @@ class Cache(CacheHandle):
     start = coroutine_self(CacheProgram.start)
     close = coroutine(CacheProgram.close)
     wait_for = coroutine(CacheProgram.wait_for)
-    __aenter__ = coroutine_self(CacheProgram.start)
+    __aenter__ = coroutine_enter(CacheProgram.start)
     __aexit__ = coroutine(CacheProgram.leave)
 
 
@@ -131,7 +149,7 @@ class LiveSettings[T](SettingsHandle[T]):
     start = coroutine_self(SettingsProgram.start)
     close = coroutine(SettingsProgram.close)
     wait_for = coroutine(SettingsProgram.wait_for)
-    __aenter__ = coroutine_self(SettingsProgram.start)
+    __aenter__ = coroutine_enter(SettingsProgram.start)
     __aexit__ = coroutine(SettingsProgram.leave)
 
 
@@ -144,7 +162,7 @@ class Lease(LeaseHandle):
     start = coroutine_self(LeaseProgram.start)
     revoke = coroutine(LeaseProgram.revoke)
     when_lost = coroutine(LeaseProgram.when_lost)
-    __aenter__ = coroutine_self(LeaseProgram.enter)
+    __aenter__ = coroutine_enter(LeaseProgram.enter)
     __aexit__ = coroutine(LeaseProgram.leave)
 
 
@@ -154,7 +172,7 @@ class Registration(Handle[RegistrationProgram]):
     start = coroutine_self(RegistrationProgram.start)
     set = coroutine(RegistrationProgram.set)
     stop = coroutine(RegistrationProgram.stop)
-    __aenter__ = coroutine_self(RegistrationProgram.enter)
+    __aenter__ = coroutine_enter(RegistrationProgram.enter)
     __aexit__ = coroutine(RegistrationProgram.leave)
 
 
@@ -204,7 +222,7 @@ class Candidate(CandidateHandle):
 
     start = coroutine_self(CandidateProgram.start)
     stop = coroutine(CandidateProgram.stop)
-    __aenter__ = coroutine_self(CandidateProgram.start)
+    __aenter__ = coroutine_enter(CandidateProgram.start)
     __aexit__ = coroutine(CandidateProgram.leave)
 
 

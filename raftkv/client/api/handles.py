@@ -15,7 +15,7 @@ from collections.abc import Awaitable, Callable, ItemsView, Iterable, Iterator, 
 from datetime import time, timedelta
 from functools import partial, update_wrapper
 from random import Random
-from typing import Any, ClassVar, Concatenate, Final, Self, get_args
+from typing import Any, ClassVar, Concatenate, Final, Protocol, Self, get_args, overload
 
 from raftkv.client.api.calls import Calls
 from raftkv.client.api.environment import client_keywords
@@ -45,9 +45,22 @@ from raftkv.common.tls import ClientTls, FilePath
 RUNNER_OBSERVERS: Final[list[Callable[[CallRunner], None]]] = []
 
 
+class Method[**P, T](Protocol):
+    """A function in a class. Unlike mypy and pyright, ty binds a ``Callable`` to the instance only if it is a dunder.
+
+    pyright ignores ``__get__`` when it matches a protocol, such as that of ``closing``, and needs ``__call__`` there.
+    """
+
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> T: ...
+    @overload
+    def __get__(self, instance: None, owner: type, /) -> Callable[Concatenate[Any, P], T]: ...
+    @overload
+    def __get__(self, instance: object, owner: type | None = None, /) -> Callable[P, T]: ...
+
+
 def returns[Program, Made: Handle[Any], **P](
     kind: Callable[[Any, Program], Made], method: Callable[Concatenate[Any, P], Program]
-) -> Callable[Concatenate[Any, P], Made]:
+) -> Method[P, Made]:
     """Make a method that returns an object of a flavour, for the program that another method makes.
 
     :param kind: the class of the object.
@@ -63,7 +76,7 @@ def returns[Program, Made: Handle[Any], **P](
     return documented(call, method, getattr(kind, "__name__", "{}") + items)
 
 
-def documented[Method: Callable[..., Any]](call: Method, method: Callable[..., Any], result: str) -> Method:
+def documented[**P, T](call: Callable[Concatenate[Any, P], T], method: Callable[..., Any], result: str) -> Method[P, T]:
     """Give a method the name, documentation and parameters of the one that it is made of.
 
     :param result: its return type, in which ``{}`` stands for that of ``method``.
@@ -72,7 +85,7 @@ def documented[Method: Callable[..., Any]](call: Method, method: Callable[..., A
     signature = inspect.signature(method, annotation_format=Format.STRING)
     shown = result.format(re.sub(r"^Awaitable\[(.*)\]$", r"\1", signature.return_annotation))
     call.__signature__ = signature.replace(return_annotation=shown)  # type: ignore[attr-defined]  # functions have it
-    return call
+    return call  # type: ignore[return-value]  # Method's __call__ is that of the bound function
 
 
 class Handle[Program]:

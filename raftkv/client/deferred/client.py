@@ -7,7 +7,7 @@ from datetime import time, timedelta
 from functools import partial
 from random import Random
 from types import TracebackType
-from typing import Any, Concatenate, Self
+from typing import Any, Concatenate, Protocol, Self, overload
 
 from twisted.internet.defer import Deferred
 
@@ -22,6 +22,7 @@ from raftkv.client.api.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    Method,
     SettingsHandle,
     WatchHandle,
     documented,
@@ -51,7 +52,7 @@ from raftkv.common.tls import ClientTls, FilePath
 
 def deferred[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
-) -> Callable[Concatenate[Any, P], Deferred[T]]:
+) -> Method[P, Deferred[T]]:
     """Make a method that runs a coroutine of the object's program, and returns a Deferred."""
 
     async def run(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -65,12 +66,20 @@ def deferred[**P, T](
     return documented(call, method, "Deferred[{}]")
 
 
-def deferred_self[**P, S: Handle[Any]](
+class _SelfMethod[**P](Protocol):
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+    @overload
+    def __get__[S](self, instance: None, owner: type[S], /) -> Callable[Concatenate[S, P], Deferred[S]]: ...
+    @overload
+    def __get__[S](self, instance: S, owner: type | None = None, /) -> Callable[P, Deferred[S]]: ...
+
+
+def deferred_self[**P](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
-) -> Callable[Concatenate[S, P], Deferred[S]]:
+) -> _SelfMethod[P]:
     """Make a method that runs a coroutine of the object's program; its Deferred fires with the object."""
 
-    def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> Deferred[S]:
+    def call(self: Handle[Any], /, *args: P.args, **kwargs: P.kwargs) -> Deferred[Any]:
         running = Deferred.fromCoroutine(hooked(self, method.__name__, method)(self._use(), *args, **kwargs))
         return (in_present_scopes(running) if SCOPES.get() else running).addCallback(lambda _: self)
 

@@ -11,7 +11,7 @@ from twisted.internet.defer import Deferred, ensureDeferred, fail
 from twisted.internet.interfaces import IStreamClientEndpoint
 from twisted.python.failure import Failure
 
-from raftkv.client.api.handles import documented, returns
+from raftkv.client.api.handles import Method, documented, returns
 from raftkv.client.api.key_calls import Fencing, KeyCalls, Request
 from raftkv.client.deferred.client import Items, Pages
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
@@ -60,7 +60,7 @@ from raftkv.protocols.rpc_port.rpc_client import RpcClientProtocol
 
 def listed[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]], *, shortcut: Callable[..., Deferred[T]] | None = None
-) -> Callable[Concatenate[Any, P], Deferred[T]]:
+) -> Method[P, Deferred[T]]:
     """Make a method of a shared call. It returns the dispatcher's Deferred, without the cost of a coroutine.
 
     :param shortcut: runs in its place.

@@ -8,7 +8,7 @@ from contextvars import copy_context
 from datetime import time, timedelta
 from functools import partial
 from types import TracebackType
-from typing import Any, Concatenate, Self
+from typing import Any, Concatenate, Protocol, Self, overload
 
 from raftkv.client.api.calls import Calls
 from raftkv.client.api.handles import (
@@ -21,6 +21,7 @@ from raftkv.client.api.handles import (
     LeadershipHandle,
     LeaseHandle,
     LockHandle,
+    Method,
     SettingsHandle,
     WatchHandle,
     documented,
@@ -46,7 +47,7 @@ def _hooked[T](handle: Any, name: str, make: Callable[[], Awaitable[T]]) -> Call
 
 def blocking[**P, T](
     method: Callable[Concatenate[Any, P], Awaitable[T]],
-) -> Callable[Concatenate[Any, P], T]:
+) -> Method[P, T]:
     """Make a method that runs a coroutine of the object's program to its end."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -62,12 +63,20 @@ def blocking[**P, T](
     return documented(call, method, "{}")
 
 
-def blocking_self[**P, S: Handle[Any]](
+class _SelfMethod[**P](Protocol):
+    def __call__(self, /, *args: P.args, **kwargs: P.kwargs) -> Any: ...
+    @overload
+    def __get__[S](self, instance: None, owner: type[S], /) -> Callable[Concatenate[S, P], S]: ...
+    @overload
+    def __get__[S](self, instance: S, owner: type | None = None, /) -> Callable[P, S]: ...
+
+
+def blocking_self[**P](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, object]],
-) -> Callable[Concatenate[S, P], S]:
+) -> _SelfMethod[P]:
     """Make a method that runs a coroutine of the object's program to its end, and returns the object."""
 
-    def call(self: S, /, *args: P.args, **kwargs: P.kwargs) -> S:
+    def call(self: Handle[Any], /, *args: P.args, **kwargs: P.kwargs) -> Any:
         program = self._use()
         run(self._runner, _hooked(self, method.__name__, lambda: method(program, *args, **kwargs)))
         return self
@@ -75,9 +84,14 @@ def blocking_self[**P, S: Handle[Any]](
     return documented(call, method, "Self")
 
 
+def blocking_enter[S](method: Callable[[Any], Coroutine[Any, Any, object]]) -> Callable[[S], S]:
+    """Make ``__enter__``, with a type from which pyright infers the result of an exit stack."""
+    return blocking_self(method)  # type: ignore[return-value]  # it is a function
+
+
 def blocking_end[**P, T](
     method: Callable[Concatenate[Any, P], Coroutine[Any, Any, T]],
-) -> Callable[Concatenate[Any, P], T]:
+) -> Method[P, T]:
     """Make a method for the end of a ``with`` block, whose coroutine runs even if its caller is interrupted first."""
 
     def call(self: Any, /, *args: P.args, **kwargs: P.kwargs) -> T:
@@ -126,7 +140,7 @@ class Watch(WatchHandle, _Iterator[Event]):
     ready = blocking(WatchProgram.ready)
     next_batch = blocking(WatchProgram.next_batch)
     next_revision = blocking(WatchProgram.next_revision)
-    __enter__ = blocking_self(WatchProgram.ready)
+    __enter__ = blocking_enter(WatchProgram.ready)
     __exit__ = blocking_end(WatchProgram.leave)
 
 
@@ -144,7 +158,7 @@ class Cache(CacheHandle):
     start = blocking_self(CacheProgram.start)
     close = blocking(CacheProgram.close)
     wait_for = blocking(CacheProgram.wait_for)
-    __enter__ = blocking_self(CacheProgram.start)
+    __enter__ = blocking_enter(CacheProgram.start)
     __exit__ = blocking_end(CacheProgram.leave)
 
 
@@ -161,7 +175,7 @@ class LiveSettings[T](SettingsHandle[T]):
     start = blocking_self(SettingsProgram.start)
     close = blocking(SettingsProgram.close)
     wait_for = blocking(SettingsProgram.wait_for)
-    __enter__ = blocking_self(SettingsProgram.start)
+    __enter__ = blocking_enter(SettingsProgram.start)
     __exit__ = blocking_end(SettingsProgram.leave)
 
 
@@ -174,7 +188,7 @@ class Lease(LeaseHandle):
     start = blocking_self(LeaseProgram.start)
     revoke = blocking(LeaseProgram.revoke)
     when_lost = blocking(LeaseProgram.when_lost)
-    __enter__ = blocking_self(LeaseProgram.enter)
+    __enter__ = blocking_enter(LeaseProgram.enter)
     __exit__ = blocking_end(LeaseProgram.leave)
 
 
@@ -184,7 +198,7 @@ class Registration(Handle[RegistrationProgram]):
     start = blocking_self(RegistrationProgram.start)
     set = blocking(RegistrationProgram.set)
     stop = blocking(RegistrationProgram.stop)
-    __enter__ = blocking_self(RegistrationProgram.enter)
+    __enter__ = blocking_enter(RegistrationProgram.enter)
     __exit__ = blocking_end(RegistrationProgram.leave)
 
 
