@@ -4,6 +4,7 @@ Such a test can have time limits of a fraction of a second, although a busy mach
 does not help a test that waits for another process, or that forks.
 """
 
+import os
 import threading
 import time
 from time import monotonic as real_seconds
@@ -20,6 +21,7 @@ class RunningTime:
 
     def __init__(self) -> None:
         self._last_tick = (real_seconds(),) * 2  # in real time, and on this clock
+        self._pid = os.getpid()
         self._stopped = threading.Event()
         self._ticker = threading.Thread(target=self._tick, name="running time", daemon=True)
         self._ticker.start()
@@ -31,7 +33,8 @@ class RunningTime:
     def _now(self) -> tuple[float, float]:
         real, running = self._last_tick
         gap = real_seconds() - real
-        return real + gap, running + (gap if self._stopped.is_set() else min(gap, _LONGEST_GAP_SECONDS))
+        is_ticking = not self._stopped.is_set() and self._pid == os.getpid()  # the child of a fork lacks the thread
+        return real + gap, running + (min(gap, _LONGEST_GAP_SECONDS) if is_ticking else gap)
 
     def seconds(self) -> float:
         return self._now()[1]
