@@ -3,23 +3,21 @@
 import json
 import os
 import subprocess
-import threading
+import time
 from pathlib import Path
 
 from raftkv.client import StaleCache
 
 
 def follow(client, prefix, path, reload_command):
-    changed = threading.Event()
     with client.cache(prefix) as cache:
-        cache.on_change(lambda events: changed.set())
         while True:
-            changed.clear()
             try:
-                Path(f"{path}.new").write_text(json.dumps(dict(cache.snapshot())))
+                snapshot = cache.snapshot()
             except StaleCache:  # the client is refused, as with an expired token
-                changed.wait(5)
+                time.sleep(5)
                 continue
+            Path(f"{path}.new").write_text(json.dumps(dict(snapshot)))
             os.replace(f"{path}.new", path)  # readers never see half a file
             has_failed = subprocess.call(reload_command) != 0
-            changed.wait(5 if has_failed else None)
+            cache.wait_for_change(snapshot, timeout=5 if has_failed else None)

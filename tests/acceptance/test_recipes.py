@@ -179,10 +179,9 @@ class RecipeTests(ShopTestCase):
         self.assertEqual(caller.result(), {})
         caller.send("0")
 
-    def test_partitions(self) -> None:
+    def test_order_worker(self) -> None:
         """Three workers share the partitions. The third gets all when one is interrupted and one is killed."""
-        work = "lambda partition, leadership: leadership.wait_for_stop(3600)"
-        callers = self.start(f"share(client, 'shop/orders/', {work})")
+        callers = self.processes(sys.executable, "-B", str(EXAMPLES / "order_worker.py"))
 
         def are_held_by(workers: list[Caller]) -> bool:
             leaders = [self.client.election(f"shop/orders/{each}").info().leader for each in range(64)]
@@ -193,6 +192,9 @@ class RecipeTests(ShopTestCase):
         callers[0].send_signal(signal.SIGINT)
         callers[1].kill()
         self.wait_until(lambda: are_held_by(callers[2:]), "the last worker", 120)
+        self.client.set("shop/inbox/7/0", "nails")
+        self.wait_until(lambda: self.client.get("shop/checkpoints/7") == "1", "the checkpoint", 120)
+        self.assertEqual(self.client.get("shop/invoices/7/0"), "invoice for nails")
 
     def test_shop_service(self) -> None:
         """Under twistd, the service registers, runs its job once with the settings, and cleans up at its stop."""

@@ -6,13 +6,13 @@ import sys
 from collections import Counter
 
 from raftkv.client.sync import KVClient
-from tests.functional.processes import ROOT, FunctionalTestCase, environment
+from tests.functional.processes import FunctionalTestCase, environment
 
 PARTITIONS = 64
 # A step reads its number, takes a while, and counts its run. Only the fence keeps a former owner from counting again.
 WORKER = """
 import os, signal, sys, time
-from partitions import share
+from tests.functional.copied_share import share
 from raftkv.client import Put
 from raftkv.client.sync import KVClient
 
@@ -39,7 +39,7 @@ class PartitionTests(FunctionalTestCase):
     def start_worker(self) -> subprocess.Popen[bytes]:
         addresses = {"RAFTKV_ADDRESSES": ",".join(node.url for node in self.nodes)}
         with (self.folder / "workers.log").open("ab") as log:
-            variables = environment(addresses, first_path=str(ROOT / "docs" / "examples"))
+            variables = environment(addresses)
             worker = subprocess.Popen([sys.executable, "-c", WORKER], env=variables, stderr=log)
         self.addCleanup(worker.wait)
         self.addCleanup(worker.kill)

@@ -1,7 +1,7 @@
 """``KVClient`` for asyncio, and the objects that it returns."""
 
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine
 from datetime import time, timedelta
 from types import CoroutineType, FunctionType, MethodType, TracebackType
 from typing import Any, Concatenate, Final, Protocol, Self, overload
@@ -24,7 +24,7 @@ from raftkv.client.api.handles import (
     documented,
     returns,
 )
-from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, SHARE, with_doc
 from raftkv.client.host.call_hook import hooked
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.recipes.cache_program import CacheProgram
@@ -136,6 +136,7 @@ class Cache(CacheHandle):
     start = coroutine_self(CacheProgram.start)
     close = coroutine(CacheProgram.close)
     wait_for = coroutine(CacheProgram.wait_for)
+    wait_for_change = coroutine(CacheProgram.wait_for_change)
     __aenter__ = coroutine_enter(CacheProgram.start)
     __aexit__ = coroutine(CacheProgram.leave)
 
@@ -377,6 +378,58 @@ class KVClient(ClientHandle):
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = coroutine(Calls.unlock)
     election = returns(Election, Calls.election)
+
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int,
+        work: Callable[[int, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: Collection[str],
+        work: Callable[[str, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @with_doc(SHARE)
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int | Collection[str],
+        work: Callable[[Any, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Divide partitions among the workers that call this with the same prefix, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The function runs once for each of this
+        worker's partitions, and its writes are fenced. If it fails or returns, it is started again after a pause.
+
+        For the rare cases, see the end of ``help(KVClient.share)``.
+
+        :param prefix: such as ``"shop/orders/"``. Each partition is the election with this prefix and its name.
+        :param partitions: their number, or their names; at most 4,096.
+        :param work: called with a partition and its leadership, in a task of its own, which is cancelled when the
+            partition moves. It must not block the event loop.
+        :param ttl: seconds after which the partitions move if this process dies.
+        :param label: names the worker, as for a lock.
+        :param timeout: seconds for each claim and release of a partition; ``None``: the client's.
+        """
+        program = self._share(prefix, partitions, work, leadership=Leadership, ttl=ttl, label=label, timeout=timeout)
+        _warn_if_plain(work, "share")
+        return Candidate(self._runner, program, "share")
 
     status = coroutine(Calls.status)
     cluster = coroutine(Calls.cluster)

@@ -23,6 +23,7 @@ from raftkv.client.api.unstarted import warn_unless_started
 from raftkv.client.fences.fencing import Scope
 from raftkv.client.host.call_hook import OnCall
 from raftkv.client.model import Fence, FenceLike
+from raftkv.client.recipes.assignment import checked_partitions
 from raftkv.client.recipes.cache_program import CacheProgram, OnChange
 from raftkv.client.recipes.lead_program import CandidateProgram, LeadProgram
 from raftkv.client.recipes.lease_program import LeaseKeeper, LeaseProgram
@@ -30,6 +31,7 @@ from raftkv.client.recipes.lock_program import CampaignProgram, ElectionProgram,
 from raftkv.client.recipes.periodic_program import PeriodicProgram, Schedule
 from raftkv.client.recipes.record_mapping import CacheSnapshot, RecordMapping
 from raftkv.client.recipes.settings_program import SettingsProgram
+from raftkv.client.recipes.share_program import ShareProgram
 from raftkv.client.recipes.watch_program import WatchProgram
 from raftkv.client.results import Record
 from raftkv.client.routing.client_credentials import ClientCredentials, SecretSource
@@ -347,7 +349,10 @@ class CandidateHandle(Handle[CandidateProgram]):
 
     @property
     def is_leader(self) -> bool:
-        """Whether the function runs in this process, and its leadership is not lost. This sends no request."""
+        """Whether the function runs in this process, and its leadership is not lost. This sends no request.
+
+        For ``share``, it is whether the worker takes part, with or without a partition.
+        """
         return self._program.is_leader
 
 
@@ -409,6 +414,14 @@ class CallsHandle(Handle[Calls]):
         """How often the client has recovered from a failure. Each recovery is also logged, up to a limit."""
         counters: ClientCounters = self._runner.reporter.counters
         return counters
+
+    def _share(
+        self, prefix: str | bytes, partitions: object, work: Callable[[Any, Any], object], **options: Any
+    ) -> CandidateProgram:
+        if options["label"] is None:
+            options["label"] = self._program._label
+        make = partial(ShareProgram, self._runner, prefix, checked_partitions(partitions), work, **options)
+        return CandidateProgram(self._runner, make)
 
     # Each flavour overrides it, since returns() cannot carry the type of the model. Editors inherit the docstring.
     def settings[T](

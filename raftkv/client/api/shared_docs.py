@@ -48,8 +48,20 @@ value of ``NAME`` is a future time or is not a number, no run starts, and the le
 pause a job, because a run that is already under way overwrites ``NAME`` when it ends.
 """
 
+SHARE: Final = """
+The worker outlasts what ``run`` outlasts, and stops like it. It needs the rights ``read``, ``write`` and ``lock`` on
+the prefix ``elections/PREFIX``. A name has at most 200 bytes, and must not begin with ``workers/``.
+
+At the third failure of a partition within a short time, the worker rests for six times ``ttl``: it keeps the partitions
+that run, and takes only those that no other worker can. ``sys.exit()`` in the function stops the whole worker.
+
+All partitions of a worker have one lease. So ``lost`` and ``when_lost`` report only the end of that lease. If an
+operator releases one partition, the function is stopped as usual, and its writes are refused. If it hangs, the
+partition starts again within ten seconds. After a lost lease, the worker returns only when all functions have ended.
+"""
+
 CLIENT: Final = """
-Calling ``lock``, ``lease``, ``register``, or an election's ``campaign``, ``run`` or ``every`` sends nothing by itself.
+Calling ``lock``, ``lease``, ``register``, ``share``, or an election's ``campaign``, ``run`` or ``every`` sends nothing.
 If you neither use the result in a block nor start it, Python shows a ``RuntimeWarning``. Most calls raise an error at
 their start if the credentials are wrong or a permission is missing; those with ``start_within`` keep trying instead.
 An argument of the wrong type raises ``TypeError``, as usual.
@@ -58,7 +70,7 @@ A client can be created before a fork. In the child:
 
 - A held lock, lease or leadership counts as lost. The parent keeps it, even if the child leaves the block or calls
   ``release()``. It fences only writes that pass ``lock=``. A lock or lease that was not acquired yet can be acquired.
-- An election's ``run`` or ``every`` stays the parent's; ``start()`` begins the child's own.
+- ``share``, or an election's ``run`` or ``every``, stays the parent's; ``start()`` begins the child's own.
 - A watch continues at the same position with its own connection.
 - The first read fills a blocking cache or ``settings`` again; without ``start_within``, it can wait and fail like a
   call. With asyncio or Twisted, call ``await cache.start()``. ``on_change`` is not called until the cache is filled.

@@ -26,6 +26,7 @@ _ADVICE: Final = {
     "run": f"{_IN_BLOCK}, or call its start()",
     "semaphore": f"{_IN_BLOCK}, or call its acquire()",
     "settings": f"{_IN_BLOCK}, or call its start()",
+    "share": f"{_IN_BLOCK}, or call its start()",
     "watch": "iterate over it",
 }
 

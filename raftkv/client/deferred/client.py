@@ -2,7 +2,7 @@
 
 import os
 import ssl
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Coroutine, Iterable
 from datetime import time, timedelta
 from functools import partial
 from random import Random
@@ -29,7 +29,7 @@ from raftkv.client.api.handles import (
     make_runner,
     returns,
 )
-from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, SHARE, with_doc
 from raftkv.client.deferred.fenced_callbacks import in_present_scopes
 from raftkv.client.deferred.http_transport import Requester
 from raftkv.client.deferred.runtime import TwistedRuntime, write_to_twisted
@@ -133,6 +133,7 @@ class Cache(CacheHandle):
     start = deferred_self(CacheProgram.start)
     close = deferred(CacheProgram.close)
     wait_for = deferred(CacheProgram.wait_for)
+    wait_for_change = deferred(CacheProgram.wait_for_change)
     __aenter__ = deferred_self(CacheProgram.start)
     __aexit__ = deferred(CacheProgram.leave)
 
@@ -449,6 +450,57 @@ class KVClient(CallsHandle):
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = deferred(Calls.unlock)
     election = returns(Election, Calls.election)
+
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int,
+        work: Callable[[int, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: Collection[str],
+        work: Callable[[str, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @with_doc(SHARE)
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int | Collection[str],
+        work: Callable[[Any, Leadership], Awaitable[object]],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Divide partitions among the workers that call this with the same prefix, during an ``async with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The function runs once for each of this
+        worker's partitions, and its writes are fenced. If it fails or returns, it is started again after a pause.
+
+        For the rare cases, see the end of ``help(KVClient.share)``.
+
+        :param prefix: such as ``"shop/orders/"``. Each partition is the election with this prefix and its name.
+        :param partitions: their number, or their names; at most 4,096.
+        :param work: called with a partition and its leadership, and cancelled when the partition moves. It returns
+            a Deferred or a coroutine.
+        :param ttl: seconds after which the partitions move if this process dies.
+        :param label: names the worker, as for a lock.
+        :param timeout: seconds for each claim and release of a partition; ``None``: the client's.
+        """
+        program = self._share(prefix, partitions, work, leadership=Leadership, ttl=ttl, label=label, timeout=timeout)
+        return Candidate(self._runner, program, "share")
 
     status = deferred(Calls.status)
     cluster = deferred(Calls.cluster)

@@ -35,7 +35,7 @@ from raftkv.client.results import ClientClosed, Record, StaleCache, edge_bytes, 
 from raftkv.client.routing.policy import MAX_TIMEOUT_SECONDS, Backoff, check_timeout
 from raftkv.client.routing.remedies import is_refusal
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
-from raftkv.client.sending.runtime import Flag
+from raftkv.client.sending.runtime import Flag, seconds_or_forever
 from raftkv.client.validation import LATEST, Reading, seconds_number
 from raftkv.common.key_text import decode_key, encode_key
 from raftkv.errors import (
@@ -194,6 +194,7 @@ class CacheProgram:
         self._callbacks: dict[object, OnChange] = {}
         self._is_abandoned = False  # the user has no reference to it
         self._moved = Flag()  # set, and replaced, when the revision changes or the cache ends
+        self._edition = object()  # replaced after each change of the content
         self._stop = Flag()
         self._stop.set()
         self._over = Flag()  # set when the background coroutine has ended
@@ -234,8 +235,14 @@ class CacheProgram:
 
     def snapshot(self) -> CacheSnapshot:
         """Copy the present content."""
-        records, revision = self._fresh().read(dict.copy)
-        return CacheSnapshot(self.prefix, records, revision)
+        self._current()  # which fills it after a fork
+        edition = self._edition  # before the records, which may then only be newer
+        return CacheSnapshot(self.prefix, *self._fresh().read(dict.copy), edition)
+
+    @property
+    def moved(self) -> Flag:
+        """Is set at the next change, and at the end. It can be set without a change."""
+        return self._moved
 
     def on_change(self, callback: OnChange) -> Callable[[], None]:
         """Call a function with the events of each change; return a function that removes it.
@@ -430,6 +437,28 @@ class CacheProgram:
                 message = f"the cache is at revision {reached}, and did not reach {revision} within {timeout:g} s"
                 raise RequestTimeout(message, "not_applied")
 
+    async def wait_for_change(self, snapshot: CacheSnapshot, timeout: float | None = None) -> bool:
+        """Wait until a key has changed since a snapshot; return ``False`` if the time is over before that.
+
+        It returns at once if the change came before this call. Loading the cache again counts as a change.
+
+        :param snapshot: from this cache's ``snapshot()``.
+        :param timeout: the maximum time to wait, in seconds; ``None``: no limit.
+        :raises raftkv.errors.Conflict: the cache has ended.
+        """
+        if not isinstance(snapshot, CacheSnapshot):
+            raise TypeError(f"snapshot must be the result of snapshot(), not {type(snapshot).__name__}")
+        if timeout is not None and timeout != 0:
+            check_wait(timeout)
+        await self._start_if_inherited()
+        runtime = self._runner.runtime
+        until = runtime.now() + seconds_or_forever(timeout)
+        while snapshot._edition is self._edition:
+            self._current()  # raises after the end
+            if not await runtime.wait(self._moved, until - runtime.now()):
+                return False
+        return True
+
     async def close(self) -> None:
         """End the cache. It cannot be read after that, because it would be out of date."""
         is_mine = self._is_started
@@ -564,6 +593,7 @@ class CacheProgram:
         if copy.is_stored:
             self._before_copy(copy.history)
         before, self._copy = self._copy, copy
+        self._edition = object()
         if before is not None:
             before.close()
         if stop.is_set:  # by another thread
@@ -620,6 +650,8 @@ class CacheProgram:
                 events[place] = replace(event, previous=previous)
         copy.revision = revision
         copy.changes += 1
+        if events:
+            self._edition = object()
         await self._announce(lambda: events)
 
     async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Sequence[Changes]:

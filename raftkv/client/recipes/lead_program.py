@@ -12,7 +12,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from functools import partial
 from inspect import isawaitable
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from raftkv.client.fences.fencing import SCOPES, Scope
 from raftkv.client.host.call_hook import ATTEMPTS
@@ -36,7 +36,7 @@ class LeadProgram[T]:
     :param leadership: makes the object that ``work`` is called with.
     :param persists: whether only a request to stop ends it, and no result or error.
     :ivar term: the leadership, while the function runs.
-    :ivar thread: the one that runs a blocking function at the moment.
+    :ivar threads: has the one that runs a blocking function at the moment.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class LeadProgram[T]:
         persists: bool,
     ) -> None:
         self.term: CampaignProgram | None = None
-        self.thread: int | None = None
+        self.threads: set[int] = set()
         self._runner = runner
         self._what = what
         self._work = work
@@ -104,7 +104,7 @@ class LeadProgram[T]:
         finally:
             self.term = None
         if isinstance(task.error, Stopped) and task.error.__context__ is not None:
-            self._report_cleanup(task.error.__context__)
+            report_cleanup(self._runner, self._what, task.error.__context__)
         stop = exit_in(task.error, [self._handled]) or cancellation
         if stop is None and self._runner.closing.is_set and (self._persists or not task.results):
             stop = ClientClosed()
@@ -126,14 +126,14 @@ class LeadProgram[T]:
 
     def _call(self, scope: Scope, handle: object) -> Awaitable[T] | T:
         self._handled = sys.exception()
-        self.thread = _thread.get_ident()
+        self.threads = {_thread.get_ident()}
         result = None
         try:
             scope.enter()
             result = self._work(handle)
             return result
         finally:
-            self.thread = None
+            self.threads = set()
             # The blocking client runs this in the caller's context. The others await the result in one of its own.
             if not isawaitable(result):
                 scope.exit()
@@ -179,7 +179,7 @@ class LeadProgram[T]:
         has_result = task.results and task.is_cancelled and not lock.keeper.is_lost
         if task.error is not None and task.error is not stop and not isinstance(task.error, Stopped):
             if self._persists or _is_of_client(task.error):
-                self._report_cleanup(task.error)
+                report_cleanup(self._runner, self._what, task.error)
             else:
                 stop = task.error
         if lock.is_in_use and not is_closed:
@@ -208,23 +208,28 @@ class LeadProgram[T]:
             raise error
         await self._recovery.slow_down(cause)
 
-    def _report_cleanup(self, error: BaseException) -> None:
-        if not isinstance(error, _EXITS) and not (self._runner.closing.is_set and _is_of_client(error)):
-            self._runner.reporter.cleanup_failed(self._what, error)
-
     def _report_loss(self, lock: CampaignProgram) -> None:
         if not self._runner.closing.is_set:
             reason = lock.keeper.failure or "it was released, or its lease has expired"
             self._runner.reporter.lost_leadership(self._what, reason)
 
 
+class Leading(Protocol):
+    """What a candidate needs of a :class:`LeadProgram`, or of the program of ``share``."""
+
+    term: CampaignProgram | None
+    threads: set[int]
+
+    async def lead(self) -> object: ...
+
+
 class CandidateProgram:
-    """Runs a :class:`LeadProgram` in the background. It can be started again after its end.
+    """Runs a :class:`Leading` program in the background. It can be started again after its end.
 
     :param make: makes the program for each start.
     """
 
-    def __init__(self, runner: CallRunner, make: Callable[[], LeadProgram[Any]]) -> None:
+    def __init__(self, runner: CallRunner, make: Callable[[], Leading]) -> None:
         self._runner = runner
         self._make = make
         self._lead = make()
@@ -241,7 +246,7 @@ class CandidateProgram:
     @property
     def is_own_thread(self) -> bool:
         """Whether the caller is the blocking function."""
-        return self._lead.thread == _thread.get_ident()
+        return _thread.get_ident() in self._lead.threads
 
     async def start(self) -> None:
         """Begin to campaign in the background. This does not wait for the cluster.
@@ -299,6 +304,12 @@ class CandidateProgram:
         ATTEMPTS.set(None)  # its requests are no attempts of the call that has started it
         SCOPES.set(())  # it outlives the block or job that has started it
         await self._lead.lead()  # which logs each end that the program has not asked for
+
+
+def report_cleanup(runner: CallRunner, what: str, error: BaseException) -> None:
+    """Log the error of a function that was stopping, unless it only shows that the program or the client ends."""
+    if not isinstance(error, _EXITS) and not (runner.closing.is_set and _is_of_client(error)):
+        runner.reporter.cleanup_failed(what, error)
 
 
 def leaves(error: BaseException) -> list[BaseException]:

@@ -51,10 +51,11 @@ class CacheSnapshot(RecordMapping):
     :ivar revision: the revision.
     """
 
-    def __init__(self, prefix: str, records: dict[str, Record], revision: int) -> None:
+    def __init__(self, prefix: str, records: dict[str, Record], revision: int, edition: object = None) -> None:
         self.prefix = prefix
         self.revision = revision
         self._records = records  # by the whole key
+        self._edition = edition  # of its cache, for wait_for_change
 
     def get_record(self, key: str | bytes) -> Record | None:
         """Return the record of a key; see :meth:`RecordMapping.get_record`."""

@@ -23,7 +23,7 @@ class Recovery:
         self._runner = runner
         self._backoff = Backoff()
         self._logged: set[type] = set()  # the causes since the back-off was last quiet
-        self._repeats = Backoff()  # of the user's function
+        self.repeats = Backoff()  # of the user's function
         self._traced: set[type] = set()  # its errors since that back-off was last quiet
 
     def outlasts(self, error: Exception) -> bool:
@@ -39,6 +39,11 @@ class Recovery:
         :param stop: ends the pause, and has to be set when the client is closed; ``None``: only that ends it.
         :param until: the latest end of the pause, on the clock of the runtime.
         """
+        due, runtime = self.next_attempt(error), self._runner.runtime
+        await runtime.wait(stop or self._runner.closing, min(due, until) - runtime.now())
+
+    def next_attempt(self, error: Exception) -> float:
+        """Log an error unless its cause was logged already, and return the time of the next attempt."""
         runner = self._runner
         now, is_outage = runner.runtime.now(), remedy_of(error) is Remedy.TIME
         if self._backoff.is_quiet(now):
@@ -48,26 +53,26 @@ class Recovery:
             runner.reporter.continues(self.what, error)
         self.is_accepted |= not is_outage
         due = self._backoff.next_attempt(now, runner.core.random, grows=not is_outage)
-        if isinstance(error, Unauthenticated):
-            due = runner.next_login()
-        await runner.runtime.wait(stop or runner.closing, min(due, until) - now)
+        return runner.next_login() if isinstance(error, Unauthenticated) else due
 
     def report_repeat(self, error: BaseException) -> None:
         """Log an error after which the user's function runs again; the first of its class with the traceback."""
-        if self._repeats.is_quiet(self._runner.runtime.now()):
+        if self.repeats.is_quiet(self._runner.runtime.now()):
             self._traced.clear()
         traced = None if type(error) in self._traced else error
         self._traced.add(type(error))
         self._runner.reporter.repeats(self.what, f"has raised {type(error).__name__}: {error}", traced)
 
     async def slow_down(self, error: BaseException | None = None) -> None:
-        """Pause before the user's function runs again. It has side effects, so the pause grows after any error."""
+        """Pause before the user's function runs again."""
+        runtime = self._runner.runtime
+        await runtime.wait(self._runner.closing, self.next_repeat(error) - runtime.now())
+
+    def next_repeat(self, error: BaseException | None) -> float:
+        """Return when the user's function may run again. It has side effects, so the pause grows after any error."""
         runner = self._runner
-        now = runner.runtime.now()
-        due = self._repeats.next_attempt(now, runner.core.random)
-        if isinstance(error, Unauthenticated):
-            due = runner.next_login()
-        await runner.runtime.wait(runner.closing, due - now)
+        due = self.repeats.next_attempt(runner.runtime.now(), runner.core.random)
+        return runner.next_login() if isinstance(error, Unauthenticated) else due
 
     def ended(self, error: BaseException) -> None:
         """Log the error that ends the owner: a task or thread may keep it until the process ends."""

@@ -143,6 +143,11 @@ class Reporter:
         message = "{what} campaigns again after a pause, since its function {reason}"
         self._write(message, error=traced, is_warning=is_warning, what=what, reason=reason)
 
+    def rests(self, what: str, partition: str) -> None:
+        """Report a worker that begins to leave its failing partitions to the others."""
+        message = "{what} keeps failing for the partition {key}; for a time, it takes only what no other worker can"
+        self._write(message, is_warning=True, what=what, key=repr(partition))
+
     def lost_leadership(self, what: str, reason: str) -> None:
         """Report that an elected function will run again, because its term has ended."""
         message = "{what} has lost its leadership, and campaigns again: {reason}"

@@ -3,7 +3,7 @@
 import atexit
 import inspect
 from collections import deque
-from collections.abc import Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Awaitable, Callable, Collection, Coroutine, Iterator
 from contextvars import copy_context
 from datetime import time, timedelta
 from functools import partial
@@ -27,7 +27,7 @@ from raftkv.client.api.handles import (
     documented,
     returns,
 )
-from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, with_doc
+from raftkv.client.api.shared_docs import CLIENT, EVERY, LEAD, RUN, SHARE, with_doc
 from raftkv.client.host.call_hook import hooked
 from raftkv.client.model import Event, Leader, LeaseInfo, LockInfo, Page
 from raftkv.client.recipes.cache_program import CacheProgram
@@ -158,6 +158,7 @@ class Cache(CacheHandle):
     start = blocking_self(CacheProgram.start)
     close = blocking(CacheProgram.close)
     wait_for = blocking(CacheProgram.wait_for)
+    wait_for_change = blocking(CacheProgram.wait_for_change)
     __enter__ = blocking_enter(CacheProgram.start)
     __exit__ = blocking_end(CacheProgram.leave)
 
@@ -436,6 +437,57 @@ class KVClient(ClientHandle):
     locks = returns(Items[LockInfo], Calls.locks)
     unlock = blocking(Calls.unlock)
     election = returns(Election, Calls.election)
+
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int,
+        work: Callable[[int, Leadership], object],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @overload
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: Collection[str],
+        work: Callable[[str, Leadership], object],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate: ...
+    @with_doc(SHARE)
+    def share(
+        self,
+        prefix: str | bytes,
+        partitions: int | Collection[str],
+        work: Callable[[Any, Leadership], object],
+        *,
+        ttl: float = 10.0,
+        label: str | None = None,
+        timeout: float | None = None,
+    ) -> Candidate:
+        """Divide partitions among the workers that call this with the same prefix, during a ``with`` block.
+
+        Without a block, call ``start()`` of the result, and later ``stop()``. The function runs once for each of this
+        worker's partitions, and its writes are fenced. If it fails or returns, it is started again after a pause.
+
+        For the rare cases, see the end of ``help(KVClient.share)``.
+
+        :param prefix: such as ``"shop/orders/"``. Each partition is the election with this prefix and its name.
+        :param partitions: their number, or their names; at most 4,096.
+        :param work: called with a partition and its leadership, in a thread of its own. It has to return when
+            :meth:`Leadership.wait_for_stop` returns true.
+        :param ttl: seconds after which the partitions move if this process dies.
+        :param label: names the worker, as for a lock.
+        :param timeout: seconds for each claim and release of a partition; ``None``: the client's.
+        """
+        program = self._share(prefix, partitions, work, leadership=Leadership, ttl=ttl, label=label, timeout=timeout)
+        return Candidate(self._runner, program, "share")
 
     status = blocking(Calls.status)
     cluster = blocking(Calls.cluster)

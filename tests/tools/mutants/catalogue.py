@@ -40,6 +40,7 @@ from tests.tools.mutants import (
     scheduling,
     services,
     shared_calls,
+    sharing,
     snapshots,
     state_digests,
     state_machine,
@@ -118,6 +119,7 @@ CHAPTERS: dict[str, tuple[Mutant, ...]] = {
     "Writes of the Python clients": client_writes.MUTANTS,
     "The clients' parsers": client_parsing.MUTANTS,
     "Shared calls": shared_calls.MUTANTS,
+    "Shared partitions": sharing.MUTANTS,
     "Keys from a file": applied_files.MUTANTS,
     "Deployment": deployment.MUTANTS,
 }

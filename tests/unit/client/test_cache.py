@@ -40,6 +40,50 @@ class CacheTestCase(FlavouredTestCase):
         self.run_call(lambda: cache.wait_for(revision))
 
 
+class ChangeTests(CacheTestCase):
+    """``wait_for_change``."""
+
+    def test_later_change(self) -> None:
+        """It waits for the next change."""
+        flags = self.cache()
+        snapshot = flags.snapshot()
+        waiting = self.driver.start(lambda: flags.wait_for_change(snapshot))
+        self.set("flags/a", "1")
+        self.assertTrue(waiting.result(20))
+        self.assertEqual(dict(flags), {"a": "1"})
+
+    def test_earlier_change(self) -> None:
+        """A change before the call counts, even if another one has reverted it."""
+        flags = self.cache()
+        snapshot = flags.snapshot()
+        self.set("flags/a", "1")
+        self.wait(flags, self.run_call(lambda: self.client.delete("flags/a")).revision)
+        self.assertTrue(self.run_call(lambda: flags.wait_for_change(snapshot, 0)))
+
+    def test_no_change(self) -> None:
+        """A write of another key is no change, although the cache's revision follows it."""
+        flags = self.cache()
+        snapshot = flags.snapshot()
+        revision = self.set("other", "1")
+        self.cluster.break_streams()  # the next one reports its revision
+        self.wait(flags, revision)
+        self.assertFalse(self.run_call(lambda: flags.wait_for_change(snapshot, 0.01)))
+
+    def test_end(self) -> None:
+        """The end of the cache ends the wait."""
+        flags = self.cache()
+        snapshot = flags.snapshot()
+        waiting = self.driver.start(lambda: flags.wait_for_change(snapshot))
+        self.run_call(flags.close)
+        self.assertIsInstance(waiting.exception(20), errors.Conflict)
+
+    def test_invalid_arguments(self) -> None:
+        """It takes a snapshot, and not the cache or a revision."""
+        flags = self.cache()
+        self.fails(TypeError, lambda: flags.wait_for_change(flags))
+        self.fails(errors.BadRequest, lambda: flags.wait_for_change(flags.snapshot(), -1))
+
+
 class ContentTests(CacheTestCase):
     """The content of a cache."""
 
@@ -524,5 +568,5 @@ class PendingStartTests(ClientTestCase):
         self.assertTrue(self.treq.sent[0].cancelled)
 
 
-in_all_flavours(globals(), ContentTests, TroubleTests, HistoryTests, EndTests)
+in_all_flavours(globals(), ChangeTests, ContentTests, TroubleTests, HistoryTests, EndTests)
 del CacheTestCase

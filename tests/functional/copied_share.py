@@ -1,4 +1,4 @@
-"""Workers share 64 partitions. Each partition is an election, in which the worker with the highest hash campaigns."""
+"""The example that the manual of 0.13.0 told users to copy. Its workers must be able to run beside ``client.share``."""
 
 import hashlib
 import threading

@@ -1,0 +1,1 @@
+``client.share(prefix, partitions, work)`` divides partitions evenly among a changing set of workers, with one lease for each worker. It replaces the example ``partitions.py``, and can run beside it during a rollout.
