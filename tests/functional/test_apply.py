@@ -166,6 +166,5 @@ class ManualTests(CommandTestCase):
         self.assertIn("[60] PASSED", done.stdout)
         self.assertIn("[large] PASSED", done.stdout)
         self.assertEqual(re.findall(r"FAILED \S+\[(\w+)\] - ", done.stdout), ["5O", "5000", "payment"], done.stdout)
-        too_large = "ValueError: too large (valid without the change of page_size)"
-        for cause in ("page_size: found '5O'", too_large, "'payment': 'there is no such"):
+        for cause in ("page_size: found '5O'", "ValueError: too large", "'payment': 'there is no such"):
             self.assertIn(cause, done.stdout)

@@ -11,6 +11,10 @@ from tests.seeds.seed_search import assert_caught
 from tests.simulator.settings_simulation import run_settings_seed
 
 
+async def _without_history(program, own, latest, *_):
+    return latest
+
+
 class SeedTests(SynchronousTestCase):
     """Whole runs."""
 
@@ -21,13 +25,19 @@ class SeedTests(SynchronousTestCase):
         self.assertEqual(outcomes[0].digest, outcomes[-1].digest)
         counts = sum((Counter(each.operations) for each in outcomes), Counter())
         self.assertLessEqual({"fallbacks_read", "reads_refused", "starts_from_history", "values_read"}, set(+counts))
-        self.assertLessEqual({"second_typos", "corrected_typos", "deleted_typos"}, set(+counts))
+        self.assertLessEqual({"second_typos", "corrected_typos", "deleted_typos", "broken_rules"}, set(+counts))
+        self.assertIn("comparisons_beside_typos", +counts)
 
     def test_default_after_a_typo(self) -> None:
         """A new worker that takes the default for an invalid value is caught."""
         self.patch(SettingsProgram, "_completed", lambda program, state: state.current)
-        self.patch(SettingsProgram, "_read_earlier", cache_program.CacheProgram._read_earlier)
-        assert_caught(self, run_settings_seed, "^Violation: wrong setting:")
+        self.patch(SettingsProgram, "_replay", _without_history)
+        assert_caught(self, run_settings_seed, "^Violation: wrong setting:", start=10)
+
+    def test_no_replay(self) -> None:
+        """A new worker that differs from a running one is caught, although it reads nothing wrong."""
+        self.patch(SettingsProgram, "_replay", _without_history)
+        assert_caught(self, run_settings_seed, "^Violation: other settings:")
 
     def test_split_transaction(self) -> None:
         """A worker that takes the rest of a transaction after a second typo is caught."""

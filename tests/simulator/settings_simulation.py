@@ -2,6 +2,8 @@
 
 The key always exists, so no worker may see its default. Each transaction also writes a copy and an unknown key, and
 creates or deletes an extra key. A typo is in the key or in a note; the operator may repeat, correct or delete it.
+A valid transaction can be followed by a write or delete that breaks a rule about two of its fields. While the history
+has valid values, each worker must have the settings of one that gets all events from the log.
 At the end, a proxy refuses all workers for over a minute.
 """
 
@@ -11,11 +13,13 @@ from dataclasses import dataclass
 from itertools import count
 from random import Random
 from typing import Any, Final
+from unittest import mock
 
 from twisted.internet.protocol import Protocol
 from twisted.internet.task import deferLater
 
-from raftkv.client import Compare, Delete, Put, StaleCache
+from raftkv.client import Compare, Delete, Event, Put, Record, StaleCache
+from raftkv.client.recipes.settings_program import SettingsProgram, SettingsState
 from raftkv.errors import OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry
@@ -24,6 +28,7 @@ from tests.simulator.checkers import Violation
 from tests.simulator.client_scenario import ClientScenario
 from tests.simulator.outcome import Outcome, paused_collector
 from tests.simulator.ports.python_client import ClientMachine
+from tests.simulator.reference_store import ReferenceStore
 from tests.simulator.shrinking import COMPLETE, Reduction
 
 _FAULT_SECONDS: Final = 12.0
@@ -31,6 +36,8 @@ _KEY: Final = "shop/limit"
 _COPY: Final = "shop/copy"
 _EXTRA: Final = "shop/extra"  # exists beside a value that ends with "+"
 _NOTE: Final = "shop/note"
+_LOW: Final = "shop/low"
+_HIGH: Final = "shop/high"
 _DEFAULT: Final = "default"
 _FALLBACK: Final = "fallback"
 _TYPO: Final = "typo"
@@ -43,10 +50,14 @@ class _Settings:
     copy: str = _DEFAULT
     extra: str = _DEFAULT
     note: int = 0
+    low: int = 0
+    high: int = 0
 
     def __post_init__(self) -> None:
         if self.limit.startswith(_TYPO):
             raise ValueError("mistyped")
+        if self.low > self.high:
+            raise ValueError("low is above high")
 
     def checked_limit(self) -> str:
         is_whole = (self.copy, self.extra) == (self.limit, self.limit if self.limit.endswith("+") else _DEFAULT)
@@ -61,6 +72,7 @@ def _changes(value: str, mistyped: str | None = None) -> list[Put | Delete]:
         Put(_COPY, value),
         Put(_EXTRA, value) if value.endswith("+") else Delete(_EXTRA),
         Put(_NOTE, _TYPO) if mistyped == _NOTE else Delete(_NOTE),
+        *(Put(key, str(int(value.strip("v+")) + 1)) for key in (_LOW, _HIGH)),
         Put("shop/unknown", value),
     ]
 
@@ -70,6 +82,31 @@ class _RefusingProxy(Protocol):
         body = b'{"error": "forbidden", "message": "the role was revoked"}'
         head = b"HTTP/1.1 403 Forbidden\r\nContent-Type: application/json\r\nContent-Length: %d\r\n\r\n" % len(body)
         self.transport.write(head + body)  # type: ignore[union-attr]  # it is connected
+
+
+class _RunningWorker:
+    """Settings that get each event of the log, and so never load a copy."""
+
+    def __init__(self) -> None:
+        runner = mock.Mock(spawn=lambda check: check.close())
+        self._program = SettingsProgram(runner, "shop/", _Settings, start_within=None)
+        self._states = [self._program._state]  # by revision
+
+    def state_at(self, revision: int, reference: ReferenceStore) -> SettingsState[_Settings] | None:
+        """Return its state at a revision; ``None`` if no earlier revision with valid values can still be read."""
+        for each in range(len(self._states), revision + 1):
+            changes = [(key.decode(), row) for key, row, _ in reference.changes(each) if key.startswith(b"shop/")]
+            self._program._before_events([_event(key, row and row[0], each) for key, row in changes])
+            self._states.append(self._program._state)
+        kept = self._states[max(1, reference.compact_revision) : revision + 1]
+        return None if all(state.pending for state in kept) else kept[-1]
+
+
+def _event(key: str, value: bytes | None, revision: int) -> Event:
+    if value is None:
+        return Event(type="delete", key=key, revision=revision, record=None, previous=None, is_last=True)
+    record = Record(key=key, value=value, create_revision=1, mod_revision=revision, version=1)
+    return Event(type="put", key=key, revision=revision, record=record, previous=None, is_last=True)
 
 
 class _Worker:
@@ -115,6 +152,7 @@ class SettingsSimulation(ClientScenario):
         self._is_mistyped = False
         self._numbers = count()
         self._last: list[_Worker] = []
+        self._all_along = _RunningWorker()
         self._is_over = self._is_refusing = False
         self._operator = self._machine().client
         self.faults = self._draw_faults(reduction, self._burst, self._burst)
@@ -186,12 +224,28 @@ class SettingsSimulation(ClientScenario):
 
     def _check(self, worker: _Worker, kind: str) -> None:
         value = worker.read()
+        is_exact = kind == "settings" and self._compare(worker)
+        # Without valid values in the history, a second typo hides that the first one belonged to a transaction.
+        may_take_refused = kind == "cache" or (worker.has_fallback and not is_exact)
         if value == (_FALLBACK if worker.has_fallback else None):
             self.counts["fallbacks_read" if worker.has_fallback else "reads_refused"] += 1
         elif value in self._values[worker.oldest :]:
             self.counts["values_read"] += 1
-        elif kind != "cache" or value not in self._stored:
+        elif not may_take_refused or value not in self._stored:
             raise Violation("wrong setting", f"{kind}: read {value!r}, expected one of {self._values[worker.oldest :]}")
+
+    def _compare(self, worker: _Worker) -> bool:
+        """Require the state of the running worker if the history has valid values; return whether it has."""
+        program = worker.view._program
+        if (expected := self._all_along.state_at(program.revision, self.cluster.replay.reference)) is None:
+            return False
+        self.counts["comparisons_beside_typos"] += bool(expected.pending)
+        state = program._state
+        if (state.current, state.ignored) != (expected.current, expected.ignored):
+            raise Violation("other settings", f"at revision {program.revision}: found {state}, expected {expected}")
+        if state.lacking - (expected.pending.keys() - expected.accepted.keys()):
+            raise Violation("other settings", f"at revision {program.revision}, it lacks {sorted(state.lacking)}")
+        return True
 
     async def _operate(self, rng: Random) -> None:
         while not self._is_over:
@@ -200,6 +254,11 @@ class SettingsSimulation(ClientScenario):
             await self._write(_changes(value, mistyped))
             await deferLater(self.cluster.clock, rng.expovariate(2))
             if mistyped is None:
+                if rng.random() < 0.6:
+                    self.counts["broken_rules"] += 1
+                    breach: Put | Delete = Put(_HIGH, "0") if rng.random() < 0.5 else Delete(_HIGH)
+                    await self._write([breach], Compare(_COPY, "value", "=", value))
+                    await deferLater(self.cluster.clock, rng.expovariate(1))
                 continue
             repairs: dict[str, Put | Delete] = {"second_typos": Put(mistyped, f"{_TYPO} again")}
             repairs |= {"corrected_typos": Put(_KEY, value)} if mistyped == _KEY else {"deleted_typos": Delete(_NOTE)}

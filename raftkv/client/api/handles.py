@@ -443,10 +443,13 @@ class CallsHandle(Handle[Calls]):
         store a JSON string that ends with one. Spaces are not removed, and a value that has several lines or is only a
         newline stays as it is. A leading byte order mark is ignored. The store itself keeps all bytes.
 
-        **Invalid values.** After an invalid value, a running worker keeps the field's last value, and a new one takes
-        the last valid one from the history. Without one, the field has its value in ``fallback``, or else ``current``
-        raises until the key is corrected, and running workers log an error. A forked worker inherits the last values
-        of its parent.
+        **Invalid values.** After an invalid value, a running worker keeps the field's last value. A new worker gets the
+        same settings: it goes back to a revision with valid values, and validates each write since then. After
+        thousands of writes that takes seconds, during which ``current`` raises or is the fallback.
+
+        If an invalid key had no stored value before, or that history is compacted, a new worker's field has its value
+        in ``fallback``. Without one, ``current`` raises until the key is corrected, and running workers log an error.
+        A forked worker inherits the last values of its parent.
 
         A worker checks ignored values again after each change, so such a value takes effect as soon as a change to
         another field makes it valid. Deleting a key resets its field to the default. But if the default would fail a

@@ -14,13 +14,13 @@ import codecs
 import math
 import time
 from base64 import b64encode
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from inspect import iscoroutinefunction
 from types import TracebackType
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from raftkv.client import operations
 from raftkv.client.host.process import Process, this_process
@@ -37,7 +37,7 @@ from raftkv.client.routing.remedies import is_refusal
 from raftkv.client.sending.call_runner import SETTLING_SECONDS, CallRunner
 from raftkv.client.sending.runtime import Flag, seconds_or_forever
 from raftkv.client.validation import LATEST, Reading, seconds_number
-from raftkv.common.key_text import decode_key, encode_key
+from raftkv.common.key_text import decode_key
 from raftkv.errors import (
     BadRequest,
     Compacted,
@@ -51,12 +51,23 @@ from raftkv.errors import (
 )
 
 OnChange = Callable[[tuple[Event, ...]], object]
-ReadAt = Callable[[int], Awaitable[Mapping[str, Record]]]  #: returns the range at a revision
-type Changes = Mapping[str, Record | None]  # None for a delete
 
 _PAGE_RECORDS: Final = 1_000
 _FILLS: Final = 3  # attempts at the start: with very many writes, the range can be compacted while it is read
 _REFUSED_SECONDS: Final = 60.0  # enough to replace a token or a role
+
+
+class Reads(NamedTuple):
+    """How the requests for one copy are sent.
+
+    :ivar explain: takes the reason why the copy is late, for errors and the log.
+    """
+
+    reading: Reading
+    stop: Flag
+    deadline: float = math.inf
+    authorization: str = ""
+    explain: Callable[[str], None] = lambda reason: None
 
 
 @dataclass(slots=True, kw_only=True)
@@ -71,7 +82,7 @@ class _Copy:
     :ivar read_at: when the range was requested, on the clock of the runtime.
     :ivar failed_at: when a request for the copy last failed.
     :ivar streams: how many streams of the watch are known to be of this cluster.
-    :ivar history: the result of :meth:`CacheProgram._read_earlier`; empty in a copy that a fork has inherited.
+    :ivar derived: the result of :meth:`CacheProgram._derive`; ``None`` in a copy that a fork has inherited.
     :ivar refused_since: the time of the first refusal since the cluster was last heard.
     :ivar problem: why it must not be read; empty if it may.
     :ivar is_stored: false for a fallback, and for the empty copy in its place.
@@ -86,7 +97,7 @@ class _Copy:
     failed_at: float = -math.inf
     streams: int = 0
     changes: int = field(default=0)
-    history: Sequence[Changes] = ()
+    derived: Any = None
     refused_since: float = math.inf
     problem: str = ""
     is_stored: bool = True
@@ -165,6 +176,7 @@ class CacheProgram:
     ) -> None:
         encoded = edge_bytes(prefix, "prefix")
         self.prefix = decode_key(encoded)
+        self._edges = {"prefix": encoded}
         if codecs.utf_8_decode(encoded, "surrogateescape", False)[1] < len(encoded):
             raise BadRequest(f"prefix: {encoded!r} ends within a character, so a cache cannot omit it from its keys")
         if timeout is not None:
@@ -370,7 +382,7 @@ class CacheProgram:
         needless = Flag()
         forget = self._moved.on_set(needless.set)
         try:
-            return await self._read_copy(Reading("stale"), needless, deadline, await self._basic_login(deadline))
+            return await self._read_copy(Reads(Reading("stale"), needless, deadline, await self._basic_login(deadline)))
         except RaftKVError:  # the task in the background logs why the cluster does not serve the cache
             return None
         finally:
@@ -527,45 +539,52 @@ class CacheProgram:
                 start.end()
             over.set()
 
-    async def _read(
-        self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
-    ) -> tuple[dict[str, Record], int]:
-        """Read the whole range at one revision; return its records and that revision."""
-        runner, edges = self._runner, {"prefix": encode_key(self.prefix)}
-        has_time = deadline == math.inf  # to begin again with one record after a late page, or after a silent node
+    def _send[T](self, read: Operation[T], reads: Reads) -> Awaitable[T]:
+        timeout = self._timeout
+        if reads.deadline != math.inf:
+            timeout = min(self._seconds_left(reads), timeout or MAX_TIMEOUT_SECONDS)
+        if reads.authorization:
+            read = replace(read, headers={**read.headers, "Authorization": reads.authorization}, is_login=True)
+        return self._runner.call(read, timeout_seconds=timeout, stop=reads.stop)
+
+    def _seconds_left(self, reads: Reads) -> float:
+        """Return the time until the deadline; raise if it has passed, or the copy is not needed any more."""
+        if reads.stop.is_set:
+            raise ClientClosed
+        if (seconds := reads.deadline - self._runner.runtime.now()) <= 0:
+            raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
+        return seconds
+
+    async def _read(self, reads: Reads, revision: int | None = None) -> tuple[dict[str, Record], int]:
+        """Read the whole range at one revision, by default the latest; return its records and that revision."""
+        runner, edges, reading = self._runner, self._edges, reads.reading._replace(revision=revision)
+        has_time = reads.deadline == math.inf  # to begin again with one record after a late page or a silent node
 
         def read_page(limit: int, token: str | None) -> Awaitable[tuple[WirePage, int]]:
             read: Operation[Any] = operations.page(edges, reading, limit=limit, continue_from=token, may_shrink=True)
             read.read = lambda answer: (decode(WirePage, answer.body), len(answer.body))
-            timeout = self._timeout
-            if not has_time:
-                read = replace(read, short_target="")
-                timeout = min(deadline - runner.runtime.now(), timeout or MAX_TIMEOUT_SECONDS)
-                if timeout <= 0:
-                    raise RequestTimeout(f"{self._what} was not read in time", "not_applied")
-            if authorization:
-                read = replace(read, headers={**read.headers, "Authorization": authorization}, is_login=True)
-            return runner.call(read, timeout_seconds=timeout, stop=stop)
+            return self._send(read if has_time else replace(read, short_target=""), reads)
 
         retry_seconds = partial(runner.core.policy.retry_seconds, self._timeout)
         return await read_all(read_page, runner.runtime, retry_seconds, usual=_PAGE_RECORDS, grows=has_time)
 
-    async def _read_copy(
-        self, reading: Reading, stop: Flag, deadline: float = math.inf, authorization: str = ""
-    ) -> _Copy:
+    async def _read_copy(self, reads: Reads) -> _Copy:
         """Return a copy without a watch."""
-
-        async def read_at(revision: int) -> dict[str, Record]:
-            return (await self._read(reading._replace(revision=revision), stop, deadline, authorization))[0]
-
-        records, revision = await self._read(reading, stop, deadline, authorization)
-        return _Copy(records=records, revision=revision, history=await self._read_earlier(records, read_at))
+        records, revision = await self._read(reads)
+        return _Copy(records=records, revision=revision, derived=await self._derive(records, revision, reads))
 
     async def _fill(self, stop: Flag, start: Start | None = None) -> None:
         """Read the whole range through the leader, and begin to watch it after that."""
+
+        def explain(reason: str) -> None:
+            if start is not None:
+                start.reason = reason
+            if (shown := self._copy) is not None and shown.problem and not shown.is_stored:
+                shown.problem = f"has no copy yet: {reason}"
+
         read_at = self._runner.runtime.now()
         replacements = self._runner.core.route.replacements
-        copy = await self._read_copy(LATEST, stop)
+        copy = await self._read_copy(Reads(LATEST, stop, explain=explain))
         cluster = None if self._runner.core.route.history else await self._cluster_id(stop)
         await self._runner.runtime.wait(self._shown, math.inf)  # the callbacks may still get the provisional copy
         first = copy.revision + 1
@@ -591,7 +610,7 @@ class CacheProgram:
             copy.close()
             return
         if copy.is_stored:
-            self._before_copy(copy.history)
+            self._before_copy(copy.derived)
         before, self._copy = self._copy, copy
         self._edition = object()
         if before is not None:
@@ -654,11 +673,10 @@ class CacheProgram:
             self._edition = object()
         await self._announce(lambda: events)
 
-    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Sequence[Changes]:
-        """For a subclass: return changes that lead from no keys to the records of a new copy."""
-        return [records]
+    async def _derive(self, records: Mapping[str, Record], revision: int, reads: Reads) -> Any:
+        """For a subclass: return the argument of :meth:`_before_copy` for a new copy, which may never be shown."""
 
-    def _before_copy(self, history: Sequence[Changes]) -> None:
+    def _before_copy(self, derived: Any) -> None:
         """For a subclass: readers are about to see another copy of the cluster's keys."""
 
     def _before_events(self, events: Iterable[Event]) -> None:

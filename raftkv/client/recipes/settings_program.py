@@ -1,26 +1,26 @@
 """A cache that keeps a valid instance of the user's class of settings, whatever its keys contain.
 
 - ``current`` is always valid. If all stored values are valid together, it has exactly those.
-- A field never starts with its default while its key exists. It has the last valid value in the history, or else that
-  of the fallback, or else ``current`` cannot be read.
+- A worker that reads invalid values replays the events since a revision with valid ones. So it has the state of a
+  worker that ran all along, unless all such revisions are compacted.
+- But a field never starts with its default while its key exists. It has the fallback's value instead, or else
+  ``current`` cannot be read.
 - A write applies only with the rest of its transaction. If a key of that is written again, it waits for the new value.
 - Only the client's thread or event loop changes it, before the cache shows the change. Readers need no lock.
 - The log gets neither a value nor the text of a validator, which can contain one.
 """
 
 import math
-from bisect import bisect_left
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import groupby
-from traceback import walk_tb
 from typing import Any, Final, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
+from raftkv.client import operations
 from raftkv.client.host.process import Process, this_process
 from raftkv.client.model import Event
-from raftkv.client.recipes.cache_program import CacheProgram, Changes, ReadAt
+from raftkv.client.recipes.cache_program import CacheProgram, Reads
 from raftkv.client.recipes.settings_models import InvalidValue, SettingsModel
 from raftkv.client.results import Record
 from raftkv.client.sending.call_runner import CallRunner
@@ -28,7 +28,6 @@ from raftkv.client.sending.runtime import Flag
 from raftkv.client.validation import LATEST
 from raftkv.errors import BadRequest, Compacted, RaftKVError
 
-_MAX_EARLIER_READS: Final = 100  # after a change of a field's type, its whole history is invalid
 _CHECK_SECONDS: Final = 60.0  # no event reports a compaction
 _CHECK_PAUSE_SECONDS: Final = 1.0  # limits the reads after a series of invalid writes
 # Not with CallRunner.single, whose objects are new after a fork: a child's job waits for the settings that it inherits.
@@ -61,6 +60,9 @@ class SettingsState[T]:
     :ivar writes: ``None`` before the first copy from the cluster.
     :ivar pending: the writes of fields that do not apply.
     :ivar lacking: those of their keys for which no valid value is known.
+    :ivar mistyped: those of their keys whose value is invalid whatever the others are.
+    :ivar revision: that of the last copy or event.
+    :ivar valid_revision: while writes are pending, the last revision with valid values; 0 if none is known.
     """
 
     current: T
@@ -69,6 +71,9 @@ class SettingsState[T]:
     writes: Mapping[str, _Write] | None = None
     pending: Mapping[str, _Write] = field(default_factory=dict)
     lacking: frozenset[str] = frozenset()
+    mistyped: frozenset[str] = frozenset()
+    revision: int = 0
+    valid_revision: int = 0
 
 
 class SettingsProgram[T](CacheProgram):
@@ -147,12 +152,11 @@ class SettingsProgram[T](CacheProgram):
             self._resumed_in = None
             self._runner.reporter.failed(self._runner.runtime.now(), self._what, error)
 
-    def _writes_of(self, changes: Changes, revision: int = 0) -> dict[str, _Write]:
+    def _writes_of(self, changes: Mapping[str, Record | None], revision: int = 0) -> dict[str, _Write]:
         """Return the writes of one or more transactions.
 
-        :param revision: that of the deletes, if it is not that of the newest record.
+        :param revision: that of the deletes, which have no record.
         """
-        revision = revision or max((record.mod_revision for record in changes.values() if record), default=0)
         transactions: dict[int, dict[str, bytes | None]] = {}
         for key, record in changes.items():
             values = transactions.setdefault(record.mod_revision if record else revision, {})
@@ -163,60 +167,77 @@ class SettingsProgram[T](CacheProgram):
             writes |= {key: _Write(value, written_at, together) for key, value in values.items()}
         return writes
 
-    async def _read_earlier(self, records: Mapping[str, Record], read_at: ReadAt) -> Sequence[Changes]:
-        """Undo invalid transactions, newest first, since one can make older ones invalid.
+    def _after_copy(self, state: SettingsState[T], records: Mapping[str, Record], revision: int) -> SettingsState[T]:
+        """Return the state after those writes of a copy that it does not know; the same object if there are none."""
+        known, stored = state.writes or {}, self._writes_of(records)
+        seen = {(key, write.value, write.revision) for key, write in known.items()}
+        new = {key: write for key, write in stored.items() if (key, write.value, write.revision) not in seen}
+        deleted = [key for key, write in known.items() if key not in stored and write.value is not None]
+        new |= {key: _Write(None, 0, frozenset([key])) for key in deleted}
+        return replace(self._applied(state, new), revision=revision) if new or state.writes is None else state
 
-        :return: the valid records that remain, and then each of these transactions.
-        """
-        valid = dict(records)
-        undone: list[Changes] = []
-        while pending := self._applied(self._defaults, self._writes_of(valid)).pending:
-            newest = max(write.revision for write in pending.values())
-            changes: dict[str, Record | None] = {key: old for key, old in valid.items() if old.mod_revision == newest}
-            before: Mapping[str, Record] = {}
-            if newest > 1 and len(undone) < _MAX_EARLIER_READS:
-                with suppress(Compacted):  # the keys have no earlier value
-                    before = await read_at(newest - 1)
-                    if missing := before.keys() - valid.keys():
-                        changes |= dict.fromkeys(sorted(missing.difference(await read_at(newest))))
-            valid = {key: record for key, record in valid.items() if key not in changes}
-            valid |= {key: before[key] for key in changes if key in before}
-            undone.append(changes)
-        return [valid, *reversed(undone)]
-
-    def _before_copy(self, history: Sequence[Changes]) -> None:
-        self._show_state(self._with_copy(self._state, history) if history else self._state)
-
-    def _with_copy(self, state: SettingsState[T], history: Sequence[Changes]) -> SettingsState[T]:
-        """Return the state after the writes that it lacks. They apply in turn, as in a worker that gets events."""
-        steps = [self._writes_of(changes) for changes in history]
-        last = {key: write for step in steps for key, write in step.items()}
-        known = state.writes or {}
-        seen_revision = max((write.revision for write in known.values()), default=0)
-        deleted = [key for key, write in known.items() if key not in last and write.value is not None]
-        steps[0] |= {key: _Write(None, 0, frozenset([key])) for key in deleted}
-        last |= {key: steps[0][key] for key in deleted}
-        unseen = {
-            key
-            for key, write in last.items()
-            if key not in known or (known[key].value, known[key].revision) != (write.value, write.revision)
-        }
-        for step in steps:
-            # An old value would count as a correction of its key, and release the rest of a refused transaction.
-            missed = {
-                key: write
-                for key, write in step.items()
-                if key in unseen and (write.revision > seen_revision or write is last[key])
-            }
-            state = self._applied(state, missed)
-        lacking = (state.lacking | unseen).intersection(state.pending).difference(state.accepted)
-        return replace(state, lacking=lacking)
-
-    def _before_events(self, events: Iterable[Event]) -> None:
-        # One revision at a time, so that the result does not depend on which events arrive together.
+    def _after_events(self, state: SettingsState[T], events: Iterable[Event]) -> Iterator[SettingsState[T]]:
+        """Yield the state after each revision, so that the result does not depend on which events arrive together."""
         for revision, together in groupby(events, lambda event: event.revision):
             writes = self._writes_of({event.key: event.record for event in together}, revision)
-            self._show_state(self._applied(self._state, writes))
+            valid = state.valid_revision if state.pending else revision - 1
+            yield (state := replace(self._applied(state, writes), revision=revision, valid_revision=valid))
+
+    async def _derive(
+        self, records: Mapping[str, Record], revision: int, reads: Reads, own: SettingsState[T] | None = None
+    ) -> SettingsState[T]:
+        """Return the state of a worker after a copy.
+
+        :param own: its state before; ``None``: that of this worker.
+        """
+        own = own or self._state
+        state = latest = self._after_copy(own, records, revision)
+        oldest = 1  # a read of revision 0 would return the latest one
+        # A typo that is as old as the history has no earlier value, and affects only its own transaction.
+        while not all(each.revision <= oldest and each.together & latest.mistyped for each in latest.pending.values()):
+            try:
+                state = await self._replay(own, latest, revision, oldest, reads)
+                break
+            except Compacted as error:
+                oldest = error.compact_revision
+        old = {write.revision for write in own.pending.values()}
+        lacking = {key for key, write in state.pending.items() if key in own.lacking or write.revision not in old}
+        return replace(state, lacking=frozenset(lacking.difference(state.accepted)))
+
+    async def _replay(
+        self, own: SettingsState[T], latest: SettingsState[T], revision: int, oldest: int, reads: Reads
+    ) -> SettingsState[T]:
+        """Go back to valid values, the worker's own ones or the oldest revision, and apply the events since then."""
+
+        def explain(pending: Mapping[str, _Write]) -> None:
+            if keys := latest.mistyped or [key for key, write in pending.items() if write.value == stored.get(key)]:
+                reads.explain(f"an invalid value makes it replay the history; correct {self._listed(keys)}")
+
+        stored = _changed(latest.accepted, {key: write.value for key, write in latest.pending.items()})
+        explain(latest.pending)
+        state, at = latest, revision
+        # After a restore, the worker's own revision can have other records. It then goes back further.
+        while state.pending and at > oldest and not (at == own.revision and state is own):
+            earlier = min(2 * at - revision, *(write.revision - 1 for write in state.pending.values()))
+            at = max(earlier, oldest, own.revision if own.revision < at else 0)
+            state = self._after_copy(own, *await self._read(reads, at))
+        while at < revision:
+            events, reached = await self._send(operations.poll(self._edges, at, reads.reading), reads)
+            if reached <= at:  # the node lags or was restored; a read waits for it, or fails
+                await self._read(reads, revision)
+            for state in self._after_events(state, [each for each in events if each.revision <= revision]):  # noqa: B020
+                explain(state.pending)
+                await self._runner.runtime.next_turn()
+                self._seconds_left(reads)
+            at = max(at, reached)
+        return state
+
+    def _before_copy(self, derived: SettingsState[T] | None) -> None:
+        self._show_state(derived or self._state)
+
+    def _before_events(self, events: Iterable[Event]) -> None:
+        for state in self._after_events(self._state, events):
+            self._show_state(state)
 
     def _show_state(self, state: SettingsState[T]) -> None:
         before, self._state = self._state, state
@@ -230,22 +251,28 @@ class SettingsProgram[T](CacheProgram):
     async def _check_new_workers(self, stop: Flag) -> None:
         """While writes are invalid, read the settings as a new worker would, and log an error if it could not."""
         runtime, checked, due = self._runner.runtime, None, 0.0
-        while not stop.is_set and (pending := self._state.pending):
-            if pending != checked or runtime.now() >= due:
-                checked, due = pending, runtime.now() + _CHECK_SECONDS
+        while not stop.is_set and (own := self._state).pending:
+            if (mark := (own.valid_revision, own.pending.keys())) != checked or runtime.now() >= due:
+                checked, due = mark, runtime.now() + _CHECK_SECONDS
                 try:
-                    copy = await self._read_copy(LATEST, stop)
+                    state = await self._state_of_new_worker(own, Reads(LATEST, stop))
                 except RaftKVError as error:
                     if not stop.is_set:
                         self._runner.reporter.failed(runtime.now(), f"the check of {self._what}", error)
                 else:
-                    state = self._with_copy(self._defaults, copy.history)
                     if state.lacking and self._completed(state) is None:
                         self._runner.reporter.new_workers_fail(self._stale(self._problem(state)))
                         due = math.inf
             await runtime.wait(stop, _CHECK_PAUSE_SECONDS)
         if self._checked_until is stop:
             self._checked_until = Flag()
+
+    async def _state_of_new_worker(self, own: SettingsState[T], reads: Reads) -> SettingsState[T]:
+        try:
+            await self._read(reads, own.valid_revision or 1)
+        except Compacted:
+            return await self._derive(*await self._read(reads), reads, self._defaults)
+        return replace(own, lacking=frozenset(own.pending.keys() - own.accepted.keys()))  # a replay would end here
 
     def _completed(self, state: SettingsState[T]) -> T | None:
         """Return the settings with the fallback's values for the lacking keys, if that is possible."""
@@ -275,7 +302,6 @@ class SettingsProgram[T](CacheProgram):
         current, accepted, fields = state.current, state.accepted, self._model.keys
         pending = {key: write for key, write in writes.items() if key in fields and write.value != accepted.get(key)}
         reasons: dict[str, str] = {}
-        unnamed: dict[str, frozenset[str]] = {}  # the keys that a dataclass's validator has refused together
         mistyped: set[str] = set()
         before = None
         while pending and len(pending) != before:  # one value may need another
@@ -288,7 +314,6 @@ class SettingsProgram[T](CacheProgram):
                     current = self._model.build(values)
                 except (Exception, SystemExit) as error:  # a validator can raise anything
                     reasons |= dict.fromkeys(changes, _reason_of(error))
-                    unnamed |= dict.fromkeys(changes, frozenset(() if isinstance(error, InvalidValue) else changes))
                     mistyped.update(error.mistyped if isinstance(error, InvalidValue) else ())
                 else:
                     accepted = values
@@ -298,29 +323,9 @@ class SettingsProgram[T](CacheProgram):
         writes = {key: write for key, write in writes.items() if write.value is not None} | pending
         ignored = {key: "there is no such field" for key in writes if key not in fields}
         ignored |= {key: reasons[key] for key in pending}
-        for keys in dict.fromkeys(unnamed[key] for key in pending):
-            refused = [(key, pending[key].value) for key in sorted(keys) if key in pending]
-            if len(refused) > 1 and (culprit := self._culprit(accepted, refused)):
-                hint = f"(valid without the change of {culprit})"  # a rule about two keys may mean the other one
-                ignored |= {key: f"{reasons[key]} {hint}" for key, _ in refused if unnamed[key] is keys}
         lacking = frozenset(key for key in state.lacking if key in pending and key not in accepted)
-        return SettingsState(
-            current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending, lacking=lacking
-        )
-
-    def _culprit(self, accepted: Mapping[str, bytes], refused: list[tuple[str, bytes | None]]) -> str | None:
-        """Return a key without whose change the others are valid, since a validator's error need not name one."""
-
-        def refusal(changes: Iterable[tuple[str, bytes | None]]) -> object:
-            try:
-                self._model.build(_changed(accepted, dict(changes)))
-            except (Exception, SystemExit) as error:  # several rules can have one text
-                return _reason_of(error), [line for _, line in walk_tb(error.__traceback__)]
-            return None
-
-        whole = refusal(refused)
-        key, _ = refused[bisect_left(range(1, len(refused)), True, key=lambda count: refusal(refused[:count]) == whole)]
-        return None if refusal(each for each in refused if each[0] != key) else key
+        state = SettingsState(current=current, accepted=accepted, ignored=ignored, writes=writes, pending=pending)
+        return replace(state, lacking=lacking, mistyped=frozenset(mistyped.intersection(pending)))
 
     def _report(self, ignored: Mapping[str, str], pending: Mapping[str, _Write]) -> None:
         """Log each ignored key once, and a field's key again if it gets another invalid value."""
@@ -338,7 +343,8 @@ class SettingsProgram[T](CacheProgram):
 
 
 def _changed(values: Mapping[str, bytes], changes: Mapping[str, bytes | None]) -> dict[str, bytes]:
-    return {key: value for key, value in {**values, **changes}.items() if value is not None}
+    """Return the values after changes. They are sorted, so that all workers meet the same invalid one first."""
+    return {key: value for key, value in sorted({**values, **changes}.items()) if value is not None}
 
 
 def _reason_of(error: BaseException) -> str:

@@ -125,7 +125,9 @@ MUTANTS = (
         reference="our design",
         edits=(
             Edit(
-                SETTINGS_PROGRAM, "*reversed(undone)]", "*({k: r} for each in undone[::-1] for k, r in each.items())]"
+                SETTINGS_PROGRAM,
+                "together = frozenset(values)",
+                "together = frozenset(values if revision else [*values][:1])",
             ),
         ),
         hints=("tests.unit.client.test_stored_values",),
@@ -146,23 +148,73 @@ MUTANTS = (
     ),
     Mutant(
         name="new-worker-takes-refused-delete",
-        rule="A new worker undoes the deletes of a refused transaction.",
+        rule="A replay includes the deletes.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "missing := before.keys() - valid.keys()", "missing := set()"),),
+        edits=(
+            Edit(SETTINGS_PROGRAM, "if each.revision <= revision]", "if each.revision <= revision and each.record]"),
+        ),
         hints=("tests.unit.client.test_settings",),
     ),
     Mutant(
         name="old-value-corrects-typo",
-        rule="A worker that loads again takes no value from the history that is older than its own.",
+        rule="A worker that loads again does not apply a write that it knows a second time.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "write.revision > seen_revision", "True"),),
+        edits=(Edit(SETTINGS_PROGRAM, "if (key, write.value, write.revision) not in seen}", "}"),),
         hints=("tests.unit.client.test_settings",),
     ),
     Mutant(
         name="typo-ignores-history",
         rule="A new worker takes the last valid value from the history.",
         reference="our design",
-        edits=(Edit(SETTINGS_PROGRAM, "return [valid, *reversed(undone)]", "return [records]"),),
+        edits=(Edit(SETTINGS_PROGRAM, "while state.pending and at > oldest and", "while False and"),),
+        hints=("tests.unit.client.test_stored_values",),
+    ),
+    Mutant(
+        name="replay-passes-its-copy",
+        rule="A replay leaves the events after the revision of its copy to the watch.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, " if each.revision <= revision]", "]"),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="replay-from-revision-0",
+        rule="A replay begins at revision 1 at the earliest, since a read of revision 0 returns the latest one.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "oldest = 1  #", "oldest = 0  #"),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="replay-trusts-own-revision",
+        rule="A replay begins at the worker's own revision only if the records there are its own.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "at == own.revision and state is own", "at == own.revision"),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="replay-ends-at-lagging-node",
+        rule="A replay ends only at the revision of its copy.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "at = max(at, reached)", "at = reached if events else revision"),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="replay-ignores-deadline",
+        rule="A replay checks its stop and its deadline after each transaction.",
+        reference="our design",
+        edits=(Edit(SETTINGS_PROGRAM, "                self._seconds_left(reads)\n", ""),),
+        hints=("tests.unit.client.test_settings",),
+    ),
+    Mutant(
+        name="check-replays-each-minute",
+        rule="A running worker replays only if its last valid revision is compacted.",
+        reference="our design",
+        edits=(
+            Edit(
+                SETTINGS_PROGRAM,
+                "        except Compacted:\n",
+                "            raise Compacted(0)\n        except Compacted:\n",
+            ),
+        ),
         hints=("tests.unit.client.test_stored_values",),
     ),
     Mutant(

@@ -1,17 +1,21 @@
 """``settings``: its life in all flavours, the meanings of values, and which writes apply."""
 
 import json
+import math
 import os
 import secrets
 import traceback
-from collections.abc import Mapping
+from base64 import b64encode
+from collections.abc import Callable, Mapping
 from dataclasses import InitVar, dataclass, field, make_dataclass
 from datetime import date
 from decimal import Decimal
+from itertools import chain
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Annotated, Any, Literal, Optional
 from unittest import mock
+from urllib.parse import parse_qsl
 
 import pydantic
 from hypothesis import given
@@ -20,10 +24,14 @@ from pydantic_settings import BaseSettings
 from twisted.trial.unittest import SynchronousTestCase
 
 from raftkv import errors
-from raftkv.client import Event, Put, Record, StaleCache
+from raftkv.client import ClientClosed, Event, Put, Record, StaleCache
+from raftkv.client.operations.answers import Answer
+from raftkv.client.recipes.cache_program import Reads
 from raftkv.client.recipes.settings_models import InvalidValue, SettingsModel
 from raftkv.client.recipes.settings_program import SettingsProgram
 from raftkv.client.sending.reporting import Reporter
+from raftkv.client.sending.runtime import Flag
+from raftkv.client.validation import LATEST
 from raftkv.kvstore import commands
 from tests import marks
 from tests.support.property_tests import seeded
@@ -510,26 +518,100 @@ class EnvironmentTests(SettingsTestCase):
             self.assertIn("shop_other", settings.ignored["host"])
 
 
+class History:
+    """The keys of a cluster at each revision that is not compacted. It is the runner of workers without a network.
+
+    :ivar requests: the query of each request.
+    :ivar before_request: called before a request is served.
+    :ivar lag: the number of polls that do not have the next revision yet.
+    """
+
+    def __init__(self) -> None:
+        self.revisions: list[dict[str, Record]] = [{}]
+        self.events: list[list[Event]] = [[]]
+        self.compact_revision = self.lag = 0
+        self.requests: list[dict[str, str]] = []
+        self.before_request: Callable[[], object] = lambda: None
+
+    @property
+    def revision(self) -> int:
+        return len(self.revisions) - 1
+
+    def write(self, **values: str | bytes | None) -> list[Event]:
+        """Store one transaction, and return its events."""
+        revision, records, events = self.revision + 1, dict(self.revisions[-1]), []
+        for name, text in values.items():
+            key, record = f"s/{name}", None
+            if text is not None:
+                value = text.encode() if isinstance(text, str) else text
+                records[key] = record = Record(
+                    key=key, value=value, create_revision=1, mod_revision=revision, version=1
+                )
+            elif records.pop(key, None) is None:
+                continue
+            kind: Any = "put" if record else "delete"
+            events.append(Event(type=kind, key=key, revision=revision, record=record, previous=None, is_last=True))
+        self.revisions.append(records)
+        self.events.append(events)
+        return events
+
+    async def call(self, operation: Any, **_: Any) -> Any:
+        """Serve a range, or a poll with at most three revisions."""
+        self.requests.append(query := dict(parse_qsl(operation.target.partition("?")[2])))
+        self.before_request()
+        first = int(query.get("from_revision") or query.get("revision", 0)) or self.revision
+        if first < self.compact_revision:
+            raise errors.Compacted(self.compact_revision)
+        body: dict[str, Any]
+        if "poll" in query:
+            last = min(first - 1 if self.lag else first + 2, self.revision)
+            self.lag = max(0, self.lag - 1)
+            events = chain.from_iterable(self.events[first : last + 1])
+            changes = [{"type": each.type, "kv": _wire(each.key, each.revision, each.record)} for each in events]
+            body = {"events": changes, "revision": last}
+        elif first > self.revision:
+            raise errors.FutureRevision(self.revision)
+        else:
+            records = [_wire(key, each.mod_revision, each) for key, each in sorted(self.revisions[first].items())]
+            body = {"kvs": records, "count": len(records), "revision": first}
+        return operation.interpret(Answer(status=200, headers={}, body=json.dumps(body).encode()))
+
+
+def _wire(key: str, revision: int, record: Record | None) -> dict[str, Any]:
+    rest = {"value_base64": b64encode(record.value).decode(), "create_revision": 1, "version": 1} if record else {}
+    return {"key": key, "mod_revision": revision, **rest}
+
+
 class Worker:
-    """The settings of one process, which get their records without a cluster."""
+    """The settings of one process, which get their records from a :class:`History`.
+
+    :ivar turns: how often it has let other tasks run, which is also the time.
+    :ivar reasons: that it has given for a late copy.
+    """
 
     def __init__(self, model: Any) -> None:
         self.lines: list[str] = []
-        reporter = Reporter(lambda message, is_warning, **fields: self.lines.append(message.format(**fields)))
-        self.program = SettingsProgram(SimpleNamespace(reporter=reporter), "s/", model, start_within=None)
+        self.reasons: list[str] = []
+        self.turns = 0
+        self.stop = Flag()
+        self.runner: Any = SimpleNamespace(
+            reporter=Reporter(lambda message, is_warning, **fields: self.lines.append(message.format(**fields))),
+            runtime=SimpleNamespace(now=lambda: self.turns, next_turn=self._next_turn),
+            core=SimpleNamespace(policy=SimpleNamespace(retry_seconds=lambda timeout: 1)),
+        )
+        self.program = SettingsProgram(self.runner, "s/", model, start_within=None)
 
-    def load(self, revisions: Mapping[int, Mapping[str, Record]]) -> Worker:
-        """Read a copy, given the records at each revision that is not compacted."""
+    async def _next_turn(self) -> None:
+        self.turns += 1
 
-        async def read_at(revision: int) -> Mapping[str, Record]:
-            if revision not in revisions:
-                raise errors.Compacted(min(revisions))
-            return revisions[revision]
-
+    def load(self, history: History, deadline: float = math.inf) -> Worker:
+        """Read a copy."""
+        self.runner.call = history.call
+        reads = Reads(LATEST, self.stop, deadline, explain=self.reasons.append)
         try:
-            self.program._read_earlier(revisions[max(revisions)], read_at).send(None)
+            self.program._read_copy(reads).send(None)
         except StopIteration as end:
-            self.program._before_copy(end.value)
+            self.program._before_copy(end.value.derived)
         return self
 
     @property
@@ -552,36 +634,17 @@ class WriteTests(SynchronousTestCase):
     model: Any = Plain
 
     def setUp(self) -> None:
-        self.records: dict[str, Record] = {}
-        self.revision = 0
-        self.revisions: dict[int, Mapping[str, Record]] = {0: {}}
+        self.history = History()
         self.running, self.behind = self.new(), self.new()
 
     def new(self) -> Worker:
-        return Worker(self.model).load(self.revisions)
+        return Worker(self.model).load(self.history)
 
     def compact(self) -> None:
-        self.revisions = {self.revision: dict(self.records)}
-
-    def events(self, **values: str | bytes | None) -> list[Event]:
-        """Store one transaction, and return its events."""
-        self.revision += 1
-        events = []
-        for name, text in values.items():
-            key, record = f"s/{name}", None
-            if text is None:
-                self.records.pop(key, None)
-            else:
-                value = text.encode() if isinstance(text, str) else text
-                record = Record(key=key, value=value, create_revision=1, mod_revision=self.revision, version=1)
-                self.records[key] = record
-            kind: Any = "put" if record else "delete"
-            events.append(Event(type=kind, key=key, revision=self.revision, record=record, previous=None, is_last=True))
-        self.revisions[self.revision] = dict(self.records)
-        return events
+        self.history.compact_revision = self.history.revision
 
     def write(self, **values: str | bytes | None) -> None:
-        self.running.program._before_events(self.events(**values))
+        self.running.program._before_events(self.history.write(**values))
 
     def test_invalid_value(self) -> None:
         """A running worker keeps the field's last value, a new one without history lacks it, and other writes apply."""
@@ -597,7 +660,7 @@ class WriteTests(SynchronousTestCase):
 
     def test_events_that_arrive_together(self) -> None:
         """A valid value is the last one even if the invalid one arrives with it."""
-        self.running.program._before_events(self.events(size="50") + self.events(size="5O"))
+        self.running.program._before_events(self.history.write(size="50") + self.history.write(size="5O"))
         self.assertEqual(self.running.changed, {"size": 50})
 
     def test_log(self) -> None:
@@ -605,7 +668,7 @@ class WriteTests(SynchronousTestCase):
         for value in ("secret", "secret", "other"):
             self.write(password=value)
             self.write(size=str(len(value)))
-        self.running.load(self.revisions)
+        self.running.load(self.history)
         self.assertEqual(self.running.lines, [f"the setting 's/password' is ignored: its value {SEE_IGNORED}"] * 2)
         self.assertEqual(self.running.ignored, {"password": "KeyError: 'only one of  and other'"})
 
@@ -613,7 +676,7 @@ class WriteTests(SynchronousTestCase):
         """A worker takes all values of a transaction or none. A new one lacks the keys that it has created."""
         self.write(size="5O", dark="on")
         self.write(high="20")
-        self.running.load(self.revisions)
+        self.running.load(self.history)
         self.assertEqual(self.running.changed, {"high": 20})
         self.assertIn("size: ", self.running.ignored["dark"])
         self.assertIn(f"the setting 's/dark' is ignored: its transaction {SEE_IGNORED}", self.running.lines)
@@ -667,7 +730,7 @@ class WriteTests(SynchronousTestCase):
     def assert_everywhere(self, **changed: Any) -> None:
         """Check a running worker, a new one, and one that has missed the writes since the last check."""
         self.assertEqual(self.running.changed, changed)
-        for worker in (self.new(), self.behind.load(self.revisions)):
+        for worker in (self.new(), self.behind.load(self.history)):
             self.assertEqual(worker.changed, changed)
             self.assertEqual(worker.lacking, set())
 
@@ -692,7 +755,7 @@ class WriteTests(SynchronousTestCase):
         """A worker that loads again remembers the transaction, although the history has lost it."""
         self.refuse_twice()
         self.compact()
-        self.assertEqual(self.behind.load(self.revisions).changed, {"size": 50, "low": 1})
+        self.assertEqual(self.behind.load(self.history).changed, {"size": 50, "low": 1})
         self.assertEqual(self.new().lacking, {"size"})
 
     def test_invalid_key_is_deleted(self) -> None:
@@ -739,6 +802,191 @@ class WriteTests(SynchronousTestCase):
         self.write(low="5")
         self.assertEqual((self.running.changed, self.running.ignored), ({"low": 5}, {}))
 
+    def test_typo_after_a_valid_transaction(self) -> None:
+        """A new worker keeps a transaction whose values a later write or delete makes invalid together."""
+        for typo in ("10", None):
+            self.write(low="5", high="20", size="1")
+            self.write(low="20", high="50", size="2")
+            self.write(high=typo)
+            self.assert_everywhere(low=20, high=50, size=2)
+            self.assertEqual(list(self.new().ignored), ["high"])
+
+    def test_key_that_is_created_and_deleted_again(self) -> None:
+        """It has its default, and not its value from before the refused transaction that deleted it first."""
+        self.write(size="1", dark="on")
+        self.write(size=None, dark="of")
+        self.write(size="2")
+        self.write(size=None)
+        self.assert_everywhere(dark=True)
+
+    def test_missed_writes(self) -> None:
+        """A worker that loads again also gets a valid value that a refused delete has removed."""
+        self.write(high="20")
+        self.write(low="15")
+        self.write(high=None)
+        self.assertEqual(self.behind.load(self.history).changed, {"low": 15, "high": 20})
+
+    def test_first_revision(self) -> None:
+        """A replay can begin with an invalid first write, which a later value must not make valid."""
+        self.write(low="15")
+        self.write(low="25")
+        self.write(high="20")
+        self.assertEqual(self.new().changed, {"high": 20})
+
+    def test_requests(self) -> None:
+        """Valid values take one request. A typo takes three."""
+        self.write(size="50")
+        for value, requests in ("60", 1), ("6O", 3):
+            self.write(size=value)
+            self.history.requests.clear()
+            self.new()
+            self.assertEqual(len(self.history.requests), requests)
+
+    @marks.long
+    def test_series_of_typos(self) -> None:
+        """The distance doubles with each read of the range."""
+        for value in ("50", *["5O"] * 500):
+            self.write(size=value)
+        self.history.requests.clear()
+        self.assertEqual(self.new().changed, {"size": 50})
+        self.assertEqual(sum("poll" not in each for each in self.history.requests), 11)
+
+    def test_own_revision(self) -> None:
+        """A worker that loads again replays only what it has missed."""
+        for value in ("50", *["5O"] * 20):
+            self.write(size=value)
+        self.behind.load(self.history).turns = 0
+        self.write(dark="on")
+        self.assertEqual(self.behind.load(self.history).changed, {"size": 50, "dark": True})
+        self.assertEqual(self.behind.turns, 1)
+
+    def test_restored_cluster(self) -> None:
+        """A worker does not apply the events of another history to its own values."""
+        self.write(size="30")
+        self.write(size="40")
+        self.history = History()
+        for value in ("50", "5O", "5o"):
+            self.history.write(size=value)
+        self.assertEqual(self.running.load(self.history).changed, {"size": 50})
+
+    def test_partial_compaction(self) -> None:
+        """The values at the oldest revision count, also if they are invalid together."""
+        self.write(dark="of")
+        self.write(size="50")
+        self.compact()
+        self.write(size="5O")
+        self.assertEqual(self.new().changed, {"size": 50})
+        self.assertEqual(self.new().lacking, {"dark"})
+
+    def test_compacted_typo(self) -> None:
+        """No later write is replayed, since none can give the key a value."""
+        self.write(size="50")
+        self.write(size="5O", dark="on")
+        self.compact()
+        self.write(low="1")
+        new = self.new()
+        self.assertEqual(new.changed, {"low": 1})
+        self.assertEqual(new.turns, 0)
+
+    def test_compaction_during_the_replay(self) -> None:
+        """The worker begins again with the history that is left."""
+        self.write(dark="on")
+        self.write(dark="of")
+        for value in "123456":
+            self.write(low=value)
+        self.write(low="x")
+        self.history.requests.clear()
+        self.history.before_request = lambda: setattr(self.history, "compact_revision", 7 * (len(requests) > 3))
+        requests = self.history.requests
+        new = self.new()
+        self.assertEqual(new.changed, {"low": 6})
+        self.assertEqual(new.lacking, {"dark"})
+
+    def test_write_during_the_replay(self) -> None:
+        """It is left to the watch, which begins after the revision of the copy."""
+        self.write(size="50")
+        self.write(size="5O")
+        self.history.requests.clear()
+        self.history.before_request = lambda: len(self.history.requests) > 1 and self.history.write(dark="on")
+        self.assertEqual(self.new().changed, {"size": 50})
+
+    def test_node_that_lags(self) -> None:
+        """A poll without the next revision does not end the replay."""
+        self.write(size="50")
+        self.write(size="5O")
+        self.write(dark="on")
+        self.history.lag = 2
+        self.assertEqual(self.new().changed, {"size": 50, "dark": True})
+
+    def test_restore_during_the_replay(self) -> None:
+        """The worker does not poll for ever for revisions that the cluster has lost."""
+        self.write(size="50")
+        self.write(size="5O")
+        self.history.requests.clear()
+
+        def restore() -> None:
+            self.assertLess(len(self.history.requests), 10)
+            if len(self.history.requests) == 2:
+                del self.history.revisions[2:], self.history.events[2:]
+
+        self.history.before_request = restore
+        self.assertRaises(errors.FutureRevision, self.new)
+
+    def test_end_of_a_replay(self) -> None:
+        """A deadline or a stop ends it after the present transaction, and leaves the settings as they were."""
+        for value in ("50", "5O", "5o", "6O"):
+            self.write(size=value)
+        self.assertRaises(errors.RequestTimeout, self.behind.load, self.history, deadline=1)
+        self.assertEqual(self.behind.turns, 1)
+        self.history.before_request = lambda: "poll" in self.history.requests[-1] and self.behind.stop.set()
+        self.assertRaises(ClientClosed, self.behind.load, self.history)
+        self.assertEqual(self.behind.turns, 2)
+        self.assertEqual(self.behind.changed, {})
+
+    def test_reason_for_a_replay(self) -> None:
+        """It names a mistyped key without the rest of its transaction, or else the write that breaks a rule."""
+        self.write(low="20", high="50", size="1")
+        self.write(high="10")
+        self.assertRegex(self.new().reasons[-1], "correct 's/high'$")
+        self.write(high="50", size="5O", dark="on")
+        self.assertEqual(set(self.new().reasons), {"an invalid value makes it replay the history; correct 's/size'"})
+
+    @marks.long
+    def test_any_history(self) -> None:
+        """A new worker, and one that loads again, equal a running one while the history has valid values.
+
+        They differ only in that they do not take the default of a key that exists.
+        """
+        numbers = st.sampled_from(["1", "5", "15", "20", "50", "13", "5O", b"\xff", None])
+        transactions = st.dictionaries(
+            st.sampled_from(["low", "high", "size", "unknown"]), numbers, min_size=1, max_size=3
+        )
+        steps = st.tuples(transactions, st.sampled_from(["", "", "", "reload", "compact"]))
+
+        @seeded(60)
+        @given(st.lists(steps, min_size=6, max_size=14))
+        def run(history: list[tuple[dict[str, Any], str]]) -> None:
+            self.setUp()
+            valid_revision = 0
+            for values, action in history:
+                self.write(**values)
+                expected = self.running.program._state
+                if not expected.pending:
+                    valid_revision = self.history.revision
+                self.assert_equals_running(new := self.new())
+                self.assertEqual(new.lacking, expected.pending.keys() - expected.accepted.keys())
+                if action == "reload":
+                    self.assert_equals_running(self.behind.load(self.history))
+                elif action == "compact":
+                    self.history.compact_revision = valid_revision
+
+        run()
+
+    def assert_equals_running(self, worker: Worker) -> None:
+        self.assertEqual(worker.changed, self.running.changed)
+        self.assertEqual(worker.ignored, self.running.ignored)
+        self.assertEqual(worker.program._state.pending, self.running.program._state.pending)
+
     @marks.long
     def test_any_writes(self) -> None:
         """After any writes, the settings are valid, and if all stored values are valid together, it has those."""
@@ -753,12 +1001,14 @@ class WriteTests(SynchronousTestCase):
         def run(steps: list[tuple[dict[str, Any], bool]]) -> None:
             self.setUp()
             for values, is_reloaded in steps:
-                events = self.events(**values)
+                events = self.history.write(**values)
                 if is_reloaded:
-                    self.running.load(self.revisions)
+                    self.running.load(self.history)
                 else:
                     self.running.program._before_events(events)
-                stored = {key[2:]: record.value for key, record in self.records.items() if key != "s/unknown"}
+                stored = {
+                    key[2:]: record.value for key, record in self.history.revisions[-1].items() if key != "s/unknown"
+                }
                 states = [worker.program._state for worker in (self.running, self.new())]
                 for state in states:
                     check(state.current)
@@ -791,7 +1041,7 @@ class WriteTests(SynchronousTestCase):
                 for keys in mistyped.values():
                     keys -= {key for key, kind in kinds.items() if kind != "typo"}
                 if is_reloaded:
-                    self.behind.load(self.revisions)
+                    self.behind.load(self.history)
                 for worker in (self.running, self.behind, self.new()):
                     state = worker.program._state
                     self.assertEqual([each for each in vars(state.current).values() if mistyped.get(each)], [])

@@ -40,11 +40,11 @@ class StoredTestCase(SettingsTestCase):
 
     def count_checks(self) -> list[None]:
         """Let running workers check the history at short intervals. Return a list that grows with each check."""
-        checks, read = [], settings_program.SettingsProgram._read_earlier
+        checks, read = [], settings_program.SettingsProgram._state_of_new_worker
         self.patch(settings_program, "_CHECK_SECONDS", 0.01)
         self.patch(settings_program, "_CHECK_PAUSE_SECONDS", 0.01)
         self.patch(
-            settings_program.SettingsProgram, "_read_earlier", lambda *given: checks.append(None) or read(*given)
+            settings_program.SettingsProgram, "_state_of_new_worker", lambda *given: checks.append(None) or read(*given)
         )
         return checks
 
@@ -172,6 +172,28 @@ class TypoTests(StoredTestCase):
         self.write(new, size="3200")
         self.assertEqual(new.current, Plain(size=3200, low=2, dark=False))
 
+    def test_rule_about_two_fields(self) -> None:
+        """It keeps the last valid transaction, although that is invalid beside the defaults."""
+        self.transact(low="5", high="20", size="1")
+        self.transact(low="20", high="50", size="2")
+        self.transact(high="10")
+        settings = self.start()
+        self.assertEqual(settings.current, Plain(low=20, high=50, size=2))
+        self.assertEqual(list(settings.ignored), ["high"])
+
+    def test_long_replay(self) -> None:
+        """The start returns in time. Until the replay ends, reads have the fallback, or an error with the key."""
+        self.transact(size="50", low="1")
+        self.transact(size="secret", low="2")
+        self.refuse(WATCH, errors.NoLeader())
+        strict, lenient = self.start(start_within=0.05), self.start(start_within=0.05, fallback=Plain(size=1))
+        self.cluster.wait_for(lambda: self.problem(strict).endswith("replay the history; correct 's/size'"))
+        self.assertEqual(lenient.current, Plain(size=1))
+        self.cluster.before.clear()
+        for settings in (strict, lenient):
+            self.run_call(lambda settings=settings: settings.wait_for(2))
+            self.assertEqual(settings.current, Plain(size=50, low=1))
+
     def test_error_of_a_running_worker(self) -> None:
         """If it would fail, a running worker keeps the default, and logs one error without the value."""
         self.count_checks()
@@ -257,15 +279,41 @@ class BlockingRuleTests(StoredTestCase):
         self.assertEqual(self.errors, [])
 
     def test_error_after_a_delete(self) -> None:
-        """A new worker can also fail because a default is invalid beside a stored value."""
-        running = self.start()
+        """After a compaction, a new worker can also fail because a default is invalid beside a stored value."""
+        running, checks = self.start(), self.count_checks()
         self.write(running, low="15", high="20")
         self.write(running, high=None)
+        self.cluster.wait_for(lambda: len(checks) > 1)
+        self.assertEqual(self.errors, [])
+        self.compact()
         self.cluster.wait_for(lambda: bool(self.errors))
         self.assertIn("'s/low'", self.problem(self.start()))
 
+    def test_check_without_a_replay(self) -> None:
+        """While its last valid revision can be read, a running worker only reads that."""
+        running, checks = self.start(), self.count_checks()
+        for value in ("50", "5O", "5o"):
+            self.write(running, size=value)
+        first = len(checks)
+        self.cluster.wait_for(lambda: len(checks) > first + 1)
+        queries = [each.request.query for each in list(self.cluster.seen) if each.line in (RANGE, WATCH)]
+        self.assertEqual({query.get("revision") for query in queries[2:]}, {"1"})
+
+    def test_no_error_if_a_part_of_the_history_suffices(self) -> None:
+        """A new worker needs only a valid value of each key, and no revision at which all were valid."""
+        self.transact(size="50", low="1")
+        running, checks = self.start(), self.count_checks()
+        self.write(running, size="5O")
+        self.write(running, low="x")
+        self.write(running, size="60")
+        self.run_call(lambda: self.client.compact(2))
+        first = len(checks)
+        self.cluster.wait_for(lambda: len(checks) > first + 1)
+        self.assertEqual(self.errors, [])
+        self.assertEqual(self.start().current, Plain(size=60, low=1))
+
     def test_key_that_a_validator_refuses(self) -> None:
-        """The reason names it, although the whole transaction waits and the validator's text does not."""
+        """Each key of its transaction has the validator's text as its reason."""
 
         def check(settings: Any) -> None:
             if settings.field37 > 5:
@@ -275,67 +323,19 @@ class BlockingRuleTests(StoredTestCase):
         model = make_dataclass("S", [(name, int, 0) for name in names], namespace={"__post_init__": check})
         self.transact(**dict.fromkeys(names, "9"))
         with self.client.settings("s/", model, start_within=None) as settings:
-            reason = "ValueError: too large (valid without the change of field37)"
-            self.assertEqual(settings.ignored, dict.fromkeys(names, reason))
-
-    def test_rule_about_two_keys(self) -> None:
-        """Either key would do, so the reason does not say that the error is about the one that it names."""
-
-        def check(settings: Any) -> None:
-            if settings.throttle and settings.rate < 1:
-                raise ValueError("must be positive")
-
-        model = make_dataclass("S", [("rate", int, 10), ("throttle", bool, False)], namespace={"__post_init__": check})
-        self.transact(rate="0", throttle="true")
-        with self.client.settings("s/", model, start_within=None) as settings:
-            self.assertEqual(
-                set(settings.ignored.values()), {"ValueError: must be positive (valid without the change of throttle)"}
-            )
-
-    def test_rules_with_one_text(self) -> None:
-        """A key is not blamed because a part of the transaction breaks a similar rule, or an error quotes its value."""
-
-        def two_rules(settings: Any) -> None:
-            if settings.batch > settings.max_batch:
-                raise ValueError("no")
-            if settings.workers > 64:
-                raise ValueError("no")
-
-        def one_rule(settings: Any) -> None:
-            if settings.batch > settings.max_batch or settings.workers > 64:
-                raise ValueError("no")
-
-        def quoting_rule(settings: Any) -> None:
-            if settings.debug:
-                raise ValueError(f"not with {settings.workers}")
-
-        def hidden_rule(settings: Any) -> None:  # without max_batch, the first rule would hide the second
-            if settings.batch > settings.max_batch:
-                raise ValueError("too large")
-            if settings.debug:
-                raise ValueError("no")
-
-        fields = [("batch", int, 1), ("debug", bool, False), ("max_batch", int, 50), ("workers", int, 1)]
-        self.transact(batch="100", debug="true", max_batch="500", workers="640")
-        named = "ValueError: no (valid without the change of workers)"
-        reasons = {two_rules: named, one_rule: "ValueError: no", hidden_rule: "ValueError: no"}
-        for check, reason in {**reasons, quoting_rule: "ValueError: not with 640"}.items():
-            model = make_dataclass("S", fields, namespace={"__post_init__": check})
-            with self.client.settings("s/", model, start_within=None) as settings:
-                self.assertEqual(set(settings.ignored.values()), {reason})
+            self.assertEqual(settings.ignored, dict.fromkeys(names, "ValueError: too large"))
 
     def test_builds_at_the_start(self) -> None:
-        """Their number does not depend on that of the fields, even if these were written after the typo."""
+        """Their number does not depend on that of the fields, if these were written before the typo."""
         builds, build = [], SettingsModel.build
         self.patch(SettingsModel, "build", lambda *given: builds.append(None) or build(*given))
         self.patch(settings_program.SettingsProgram, "_check_new_workers", mock.AsyncMock())
-        self.transact(typo="1")
-        self.transact(typo="0s")
         counts = []
         for size in (5, 60):
             names = [f"field{number}" for number in range(size)]
-            for name in names:
+            for name in ["typo", *names]:
                 self.store(f"s/{name}", "1")
+            self.transact(typo="0s")
             plain = make_dataclass("S", [(name, int, 0) for name in ["typo", *names]])
             for model in (plain, pydantic.create_model("S", **dict.fromkeys(["typo", *names], (int, 0)))):
                 builds.clear()
@@ -351,10 +351,10 @@ class BlockingRuleTests(StoredTestCase):
         self.assertEqual(self.start().current, Plain(low=15, high=20))
 
     def test_long_history(self) -> None:
-        """The search in the history has a limit."""
+        """The search in the history has no limit."""
         for value in ("50", *["5O"] * 101):
             self.store("s/size", value)
-        self.assertIn("'s/size'", self.problem(self.start()))
+        self.assertEqual(self.start().current.size, 50)
 
     def test_fallback_of_a_field(self) -> None:
         """Only the field without a valid value has the fallback's, unless that breaks a rule of the class."""
