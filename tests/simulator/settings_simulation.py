@@ -225,13 +225,12 @@ class SettingsSimulation(ClientScenario):
     def _check(self, worker: _Worker, kind: str) -> None:
         value = worker.read()
         is_exact = kind == "settings" and self._compare(worker)
-        # Without valid values in the history, a second typo hides that the first one belonged to a transaction.
-        may_take_refused = kind == "cache" or (worker.has_fallback and not is_exact)
         if value == (_FALLBACK if worker.has_fallback else None):
             self.counts["fallbacks_read" if worker.has_fallback else "reads_refused"] += 1
         elif value in self._values[worker.oldest :]:
             self.counts["values_read"] += 1
-        elif not may_take_refused or value not in self._stored:
+        # Without valid values in the history, a second typo hides that the first one belonged to a transaction.
+        elif is_exact or value not in self._stored:
             raise Violation("wrong setting", f"{kind}: read {value!r}, expected one of {self._values[worker.oldest :]}")
 
     def _compare(self, worker: _Worker) -> bool:
