@@ -178,7 +178,7 @@ class LeadProgram[T]:
         is_closed = isinstance(stop, ClientClosed) or self._runner.is_closed
         has_result = task.results and task.is_cancelled and not lock.keeper.is_lost
         if task.error is not None and task.error is not stop and not isinstance(task.error, Stopped):
-            if self._persists or _is_of_client(task.error):
+            if self._persists or is_of_client(task.error):
                 report_cleanup(self._runner, self._what, task.error)
             else:
                 stop = task.error
@@ -192,7 +192,7 @@ class LeadProgram[T]:
         """Resign after an error of the function. Then raise it, or return when the next campaign is due."""
         # Whether an outage outlasts the lease is chance, so it must not decide the end of the program.
         is_temporary = all(remedy_of(each) is not Remedy.PROGRAM for each in leaves(error))
-        if not is_temporary and _is_of_client(error) and await lock.release_after_work(has_failed=True):
+        if not is_temporary and is_of_client(error) and await lock.release_after_work(has_failed=True):
             self._report_loss(lock)
             return
         repeats = is_temporary or self._persists
@@ -308,7 +308,7 @@ class CandidateProgram:
 
 def report_cleanup(runner: CallRunner, what: str, error: BaseException) -> None:
     """Log the error of a function that was stopping, unless it only shows that the program or the client ends."""
-    if not isinstance(error, _EXITS) and not (runner.closing.is_set and _is_of_client(error)):
+    if not isinstance(error, _EXITS) and not (runner.closing.is_set and is_of_client(error)):
         runner.reporter.cleanup_failed(what, error)
 
 
@@ -320,7 +320,8 @@ def leaves(error: BaseException) -> list[BaseException]:
     return [error] if first is None else leaves(first.value)
 
 
-def _is_of_client(error: BaseException) -> bool:
+def is_of_client(error: BaseException) -> bool:
+    """Return whether an error comes only from calls of the client."""
     return all(isinstance(each, RaftKVError | Stopped) for each in leaves(error))
 
 

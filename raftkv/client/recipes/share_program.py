@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 from enum import Enum, auto
 from functools import partial
 from itertools import islice
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
 import msgspec
 
@@ -24,7 +24,7 @@ from raftkv.client.fences.fencing import Scope
 from raftkv.client.operations.operation import ELECTIONS
 from raftkv.client.recipes.assignment import WORKERS, Offer, Partitions, read_offer, share_of
 from raftkv.client.recipes.cache_program import CacheProgram
-from raftkv.client.recipes.lead_program import STOP_SECONDS, exit_in, report_cleanup
+from raftkv.client.recipes.lead_program import STOP_SECONDS, exit_in, is_of_client, report_cleanup
 from raftkv.client.recipes.lease_program import LeaseKeeper
 from raftkv.client.recipes.lock_program import CampaignProgram, ElectionProgram
 from raftkv.client.recipes.record_mapping import CacheSnapshot
@@ -121,15 +121,12 @@ class ShareProgram:
             self.cache.stop()
 
 
-class _Lease(NamedTuple):
+@dataclass(frozen=True)
+class _Lease:
     """The worker's lease, as a campaign takes it."""
 
     id: int
-    keeper: LeaseKeeper
-
-    @property
-    def _keeper(self) -> LeaseKeeper:
-        return self.keeper
+    _keeper: LeaseKeeper
 
 
 class _State(Enum):
@@ -170,6 +167,7 @@ class _Term:
         self._runner = share.runner
         self._name = name
         self._lock = lock
+        self._keeper = lock.keeper
         self._lease = _Lease(lock.taken.lease, lock.keeper)
         self._partitions: dict[str, _Partition] = {}
         self._running: dict[_Partition, None] = {}  # with a function; a hung one can outlast its partition
@@ -179,7 +177,6 @@ class _Term:
         self._rests_until = -math.inf
         self._offered_at: float = lock.taken.token  # the revision of the offer; infinite while a write is pending
         self._stop: BaseException | None = None  # what ends the worker
-        self._is_lost = False
         self._woken = Flag()
         self._wake_at = math.inf
         self._settling = ExitStack()  # after a stop, lets the client's close() wait for the resignation
@@ -190,12 +187,11 @@ class _Term:
         with self._settling:
             try:
                 await self._serve_until_lost()
-            except BaseException:
-                self._lease.keeper.stop()
-                raise
             finally:
                 for each in [*self._running]:
                     self._ask_to_stop(each)
+                if self._running or self._stop is None:  # a loss, which the keeper may not have seen
+                    self._keeper.lose()  # after the cancellations, since it wakes the functions
             if not (self._stop or runner.closing.is_set):
                 # First, since the lease may have outlasted an outage, and a function may be slow.
                 self._spawn(self._resign, resigned)
@@ -208,7 +204,7 @@ class _Term:
 
     async def _serve_until_lost(self) -> None:
         """Follow the plan until the worker is lost, or has stopped all functions."""
-        cache, keeper = self._share.cache, self._lease.keeper
+        cache, keeper = self._share.cache, self._keeper
         while self._check_functions() or self._stop is None:
             moved = cache.moved
             try:
@@ -216,7 +212,6 @@ class _Term:
                     raise Conflict("its lease has ended")
                 self._step(snapshot := cache.snapshot())
             except RaftKVError as error:
-                self._is_lost = True
                 if not (self._stop or self._runner.closing.is_set):
                     self._runner.reporter.lost_leadership(self._share.what, keeper.failure or str(error))
                 return
@@ -228,7 +223,7 @@ class _Term:
         try:
             await wait_for_any(runtime, [self._woken, *flags], min(self._wake_at - runtime.now(), _CHECK_SECONDS))
             # A loss ends this at once: a later cancellation would hit the cleanup of a function that it has woken.
-            await runtime.wait(self._lease.keeper.lost, gather_seconds)
+            await runtime.wait(self._keeper.lost, gather_seconds)
         except runtime.cancellation as cancellation:
             self._end_with(cancellation)
         self._woken, self._wake_at = Flag(), math.inf
@@ -280,7 +275,8 @@ class _Term:
 
         offer = Offer(self._share.partitions, resting=not self._has_come(self._rests_until))
         if self._stop:  # without a slow function, the end of the lease soon releases everything
-            offer = _WITHDRAWN if len(quick) < len(stopping) else offers[me]
+            has_slow = len(self._running) > len(running) + len(quick)  # also one that has outlasted its partition
+            offer = _WITHDRAWN if has_slow else offers[me]
         if offer != offers[me] and snapshot.revision >= self._offered_at and self._is_due(self._name):
             self._offered_at = math.inf
             self._spawn(self._publish, offer)
@@ -292,6 +288,7 @@ class _Term:
             else:
                 each.state = _State.ENDED
                 ended.append(each)
+        # A stop is followed by a release, except when the worker leaves. So pending releases take places too.
         places = _AT_A_TIME - len(quick) - (0 if self._stop else len(ended) + len(releasing))
         for each in islice((each for each in running if each.name not in kept), max(0, places)):
             if holders.get(each.name) != me and each.lock.is_in_use:
@@ -375,14 +372,18 @@ class _Term:
         return bool(self._running)
 
     def _note_end(self, each: _Partition) -> None:
-        error, was_asked = each.task.error, each.state is not _State.RUNNING and each.lock.is_in_use
+        error, is_lost = each.task.error, self._keeper.is_lost
+        has_resigned = not (each.lock.is_in_use or each.is_overdue)
+        was_asked = each.state is not _State.RUNNING and not has_resigned
         if each.state in (_State.RUNNING, _State.STOPPING):
             each.state = _State.ENDED
         if (ending := exit_in(error, [])) is not None:
             self._end_with(ending)
-        elif was_asked or self._stop or self._is_lost or self._lease.keeper.is_lost:
+        elif was_asked or self._stop or is_lost:
             error = error.__context__ if isinstance(error, Stopped) else error
-            if error is not None and not isinstance(error, self._runner.runtime.cancellation):
+            if error is None or isinstance(error, self._runner.runtime.cancellation):
+                return
+            if not (is_lost and is_of_client(error)):  # the loss has one line for all partitions
                 report_cleanup(self._runner, each.what, error)
         elif error is None:
             self._runner.reporter.repeats(each.what, "has returned")
@@ -401,7 +402,7 @@ class _Term:
         if recovery.repeats.failures >= _FAILURES:
             if now >= self._rests_until:
                 self._runner.reporter.rests(self._share.what, each.name)
-            self._rests_until = now + _REST_TTLS * self._lease.keeper.ttl
+            self._rests_until = now + _REST_TTLS * self._keeper.ttl
 
     # -- requests ----------------------------------------------------------------------------------------------------
 

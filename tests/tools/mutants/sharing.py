@@ -45,4 +45,9 @@ MUTANTS = (
         "A worker that keeps failing gives up those partitions.",
         Edit(SHARE_PROGRAM, "recovery.repeats.failures >= _FAILURES", "False"),
     ),
+    _mutant(
+        "loss-of-a-worker-is-silent",
+        "A loss that only the cache has shown is reported to the functions, and ends the keepalives.",
+        Edit(SHARE_PROGRAM, "self._keeper.lose()", "pass"),
+    ),
 )

@@ -245,6 +245,32 @@ class SharingTests(ShareTestCase):
         self.assertEqual(self.running, [("a", 0), ("a", 0)])
         self.assertGreater(self.starts[1][2].token, self.starts[0][2].token)
 
+    def hang_once(self, finish: list[None]) -> Any:
+        """Return a worker with two partitions, whose first function for 0 has outlasted ``unlock``."""
+        self.patch(share_program, "STOP_SECONDS", 0.05)
+        first = lambda: next(leadership for _, partition, leadership in self.starts if partition == 0)  # noqa: E731
+        cleanup = lambda _, leadership: self.until(lambda: finish or leadership is not first())  # noqa: E731
+        worker = self.worker("a", 2, self.with_cleanup(cleanup))
+        self.wait_for_shares(a=2)
+        self.unlock("elections/p/0")
+        self.cluster.wait_for(lambda: len(self.starts) == 3)
+        return worker
+
+    def test_stop_beside_a_hung_function(self) -> None:
+        """A stop that waits for a function without a partition still releases the partitions."""
+        self.driver.start(self.hang_once([]).stop)
+        self.cluster.wait_for(lambda: not any(map(self.cluster.store.lock, (b"elections/p/0", b"elections/p/1"))))
+
+    def test_late_end_of_a_hung_function(self) -> None:
+        """It is no failure of the partition."""
+        finish: list[None] = []
+        self.hang_once(finish)
+        finish.append(None)
+        self.wait_for_shares(a=2)
+        self.worker("b", 2)
+        self.wait_for_shares(a=1, b=1)
+        self.assertEqual([each for each in self.warnings if "after a pause" in each] + self.errors, [])
+
     def test_deleted_key(self) -> None:
         """If a partition's key is deleted while its lock stays, it starts again with a new token."""
         self.worker("a", 1)
@@ -284,6 +310,34 @@ class SharingTests(ShareTestCase):
         finish.append(None)
         self.cluster.wait_for(lambda: len(self.starts) == 6)
         self.assertNotEqual(self.own_election(), name)
+
+    def test_loss_is_reported(self) -> None:
+        """``lost`` shows a loss that the cache has revealed. The log has one line, and none for the refused writes."""
+        client, refused = self.make(), []
+
+        async def cleanup(partition: int, leadership: Any) -> None:
+            await self.until(lambda: leadership.lost or len(self.starts) > 3)
+            refused.append(partition)
+            await awaited(lambda: client.set("late", "write") if partition else 1 / 0)
+
+        self.worker("a", 3, self.with_cleanup(cleanup), client)
+        self.wait_for_shares(a=3)
+        self.unlock(self.own_election())
+        self.cluster.wait_for(lambda: len(self.starts) == 6)
+        self.assertEqual(sorted(refused), [0, 1, 2])
+        self.assertIn("'p/' has lost its leadership", self.warnings[0])
+        self.assertEqual([each.rpartition(": ")[2] for each in self.warnings[1:]], ["division by zero"])
+
+    def test_loss_during_a_stop(self) -> None:
+        """A worker that is lost while its stop waits for a function does not keep its lease alive."""
+        self.patch(share_program, "_SLOW_SECONDS", 60)
+        worker = self.worker("a", 2, self.with_cleanup(lambda *_: self.until(lambda: False)), ttl=2)
+        self.wait_for_shares(a=2)
+        name = self.own_election()
+        self.driver.start(worker.stop)
+        self.cluster.wait_for(lambda: worker._program._is_stopping)
+        self.run_call(lambda: self.client.delete(name))
+        self.cluster.wait_for(lambda: all(leadership.lost for *_, leadership in self.starts))
 
     def test_no_offer_without_the_cache(self) -> None:
         """A worker that cannot read the keys offers nothing, and logs the cause once."""
