@@ -16,7 +16,6 @@ from tests import marks
 from tests.seeds.fixed_seeds import use_random_failovers
 from tests.seeds.seed_search import assert_caught
 from tests.simulator.features import FEATURES, FIRST_ENGINE_SEED, FIRST_MIXED_SEED, features_of
-from tests.simulator.run_kinds import run_any_seed
 from tests.simulator.simulation import run_seed
 
 MIXED = range(FIRST_MIXED_SEED, FIRST_MIXED_SEED + 200)
@@ -118,11 +117,11 @@ class RunTests(SynchronousTestCase):
 
     def test_late_copy_of_a_write(self) -> None:
         """The last check of the nodes waits for it, since the leader may refuse another write meanwhile."""
-        self.assertFalse(run_any_seed(2701150073).failure)
+        self.assertFalse(run_seed(2701150073, features=["outsiders"]).failure)
 
     def test_backup_with_a_removed_namespace(self) -> None:
         """The restored cluster goes on freeing its keys."""
-        self.assertFalse(run_any_seed(2701150251).failure)
+        self.assertFalse(run_seed(2701150251, features=["deletes"]).failure)
 
     def test_batched_keepalives(self) -> None:
         """Leases survive faults if keepalives wait for writes."""

@@ -61,6 +61,7 @@ class ClientScenario(ClusterObserver):
         cluster.applied_writes = _RepeatedWrites()
         cluster.observers.append(self)
         self._ports: dict[str, ClientPorts] = {}
+        self._protocols: dict[str, list[Any]] = {}  # of the connections that a crash closes, for each node
         self._running = 0  # coroutines of clients
 
     def simulate(self) -> None:
@@ -93,6 +94,9 @@ class ClientScenario(ClusterObserver):
 
     def node_stopped(self, name: str) -> None:
         self._ports.pop(name, None)
+        for protocol in self._protocols.pop(name, ()):
+            if protocol.transport is not None:
+                protocol.transport.closed()
 
     def _draw_faults(
         self, reduction: Reduction, write_burst: Callable[[str, int], None], read_burst: Callable[[str, int], None]
@@ -129,6 +133,12 @@ class ClientScenario(ClusterObserver):
         if life is None or life.replica is None:
             return None
         return self._ports_of(name, life.replica, life.clock).site.buildProtocol(LOOPBACK), life.clock
+
+    def _accept_until_crash(self, name: str) -> tuple[Any, NodeClock] | None:
+        """Accept a connection that the node's kernel closes at a crash. A campaign would wait for five minutes."""
+        if (accepted := self._accept(name)) is not None:
+            self._protocols.setdefault(name, []).append(accepted[0])
+        return accepted
 
     def _ports_of(self, name: str, replica: Replica, clock: NodeClock) -> ClientPorts:
         cluster = self.cluster

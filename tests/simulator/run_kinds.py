@@ -11,6 +11,7 @@ from tests.simulator.outcome import Outcome
 from tests.simulator.rollout_simulation import run_rollout_seed
 from tests.simulator.semaphore_simulation import run_semaphore_seed
 from tests.simulator.settings_simulation import run_settings_seed
+from tests.simulator.sharing_simulation import run_sharing_seed
 from tests.simulator.shrinking import COMPLETE, Reduction
 from tests.simulator.simulation import run_seed
 from tests.simulator.transfer_simulation import run_transfer_seed
@@ -25,6 +26,7 @@ SCENARIOS: dict[str, tuple[Run, str]] = {
     "semaphores": (run_semaphore_seed, "only let Python clients compete for a semaphore"),
     "settings": (run_settings_seed, "only let Python clients follow settings through typos and refusals"),
     "transfers": (run_transfer_seed, "only let Python clients update several keys, and write under locks"),
+    "sharing": (run_sharing_seed, "only let Python clients divide partitions with share()"),
     "images": (run_image_seed, "only let copies of a Python client's memory image write"),
 }
 

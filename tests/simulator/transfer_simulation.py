@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextvars import Context, copy_context
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Final
 
 from twisted.internet.defer import CancelledError
 from twisted.internet.task import deferLater
@@ -20,7 +20,6 @@ from raftkv.client import DELETE, Deletion
 from raftkv.errors import LockHeld, LockNotHeld, OutcomeUnknown, RequestTimeout
 from raftkv.interfaces import Result
 from raftkv.raft.messages import Entry
-from raftkv.testing.clock import NodeClock
 from tests.simulator.checkers import Violation
 from tests.simulator.client_scenario import ClientScenario
 from tests.simulator.outcome import Outcome, paused_collector
@@ -43,7 +42,6 @@ class TransferSimulation(ClientScenario):
         self.counts: Counter[str] = Counter()
         self._reduction = reduction
         self._is_over = False
-        self._protocols: dict[str, list[Any]] = {}  # of the connections to each node
         self._operator = self._machine().client
         self.faults = self._draw_faults(reduction, self._burst, self._burst)
 
@@ -71,20 +69,10 @@ class TransferSimulation(ClientScenario):
             if row is not None and int(row[0]) != row[3]:
                 raise Violation("unfenced write", f"{key!r} is {int(row[0])} after {row[3]} writes")
 
-    def node_stopped(self, name: str) -> None:
-        """Close the node's connections, as its kernel would. A campaign would wait on one for five minutes."""
-        super().node_stopped(name)
-        for protocol in self._protocols.pop(name, ()):
-            if protocol.transport is not None:
-                protocol.transport.closed()
-
-    def _connect(self, name: str) -> tuple[Any, NodeClock] | None:
-        if (accepted := self._accept(name)) is not None:
-            self._protocols.setdefault(name, []).append(accepted[0])
-        return accepted
-
     def _machine(self) -> ClientMachine:
-        return ClientMachine(self.cluster, self._connect, Random(self._rng.getrandbits(64)), label="c", timeout=2)
+        return ClientMachine(
+            self.cluster, self._accept_until_crash, Random(self._rng.getrandbits(64)), label="c", timeout=2
+        )
 
     def _burst(self, node: str, calls: int) -> None:
         for _ in range(min(calls, 4)):

@@ -24,22 +24,30 @@ class ClientMachine:
     """A client and its network.
 
     :param port: in its addresses. With 8080, they are those that the nodes advertise.
+    :param process: the client's own clock, by which it can be suspended.
     :param options: keywords of the client.
     :ivar shared_calls: how many calls it has sent in shared requests.
     :ivar cut_until: the time before which no data passes in either direction.
     """
 
     def __init__(
-        self, cluster: SimulatedCluster, accept: Accept, random: Random, port: int = 80, **options: Any
+        self,
+        cluster: SimulatedCluster,
+        accept: Accept,
+        random: Random,
+        port: int = 80,
+        process: NodeClock | None = None,
+        **options: Any,
     ) -> None:
         self.cluster = cluster
         self.accept = accept
+        self.process = process
         self.cut_until = 0.0
         self.shared_calls = 0
         runtime = type("SimulatedRuntime", (_SimulatedRuntime,), {"machine": self})
         self.client: KVClient = type("KVClient", (KVClient,), {"_runtime_class": runtime})(
             [f"http://{name}:{port}" for name in random.sample(cluster.names, len(cluster.names))],
-            reactor=cluster.clock,
+            reactor=process or cluster.clock,
             follow_leader=False,
             random=random,
             entropy=random.randbytes,
@@ -116,7 +124,10 @@ class _Link:
 
     def _arrive(self, data: bytes) -> None:
         self._received.append(data)
-        self._news.set()
+        if (process := self._machine.process) is None:
+            self._news.set()
+        else:
+            process.run(self._news.set)
 
 
 class _NodeEnd(NodeSocket):
