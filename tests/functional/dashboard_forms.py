@@ -235,6 +235,8 @@ FORMS = {
             _MONITOR,
             Edit("Namespace", over("shop"), {"grants": [_grant("write read", "shop", start="a", end="m")]}),
             Edit("Range", ["ArrowUp"], {"grants": [_grant("write read", key="a")]}),
+            Edit("Range", ["Home", "End"], {}),
+            Edit("Range", ["ArrowUp", "ArrowUp", "ArrowDown", "ArrowDown"], {}),
             Edit("Start", after("b"), {"grants": [_grant("write read", start="ab", end="m")]}),
             Edit("End", over(""), {"grants": [_grant("write read", start="a")]}),
             Edit("lock", (), {"grants": [_grant("write read lock", start="a", end="m")]}),
@@ -251,6 +253,10 @@ FORMS = {
             Edit("Key", over("text"), {"grants": [_grant(key="text"), *_BINARY_GRANTS[1:]]}),
         ],
     ),
+    "role from the first key": Form(
+        "role", {"grants": [_grant(start="", end="c")]}, [Edit("Range", ["Home", "End"], {})]
+    ),
+    "role with a binary end": Form("role", {"grants": _BINARY_GRANTS[1:2]}, [Edit("Range", ["Home", "End"], {})]),
     "role with line ends": Form("role", {"grants": [_grant(key="\n"), _grant(prefix=" a\r\n")]}, [_MONITOR]),
     "new role": Form("role", {}, [_MONITOR], way="new"),
     "new token": Form(
@@ -515,8 +521,8 @@ class FormTestCase(DashboardTestCase):
 
     def _leave(self, form: Form) -> None:
         self.browser.run(f"location.hash = 'locks@{form.namespace}'")
-        self.wait_for(f"document.querySelector('dialog [value=yes]')?.click() ?? !{_FORM}")
-        self.wait_for("document.title.startsWith('Locks')")
+        has_left = f"!{_FORM} && document.title.startsWith('Locks')"
+        self.wait_for(f"document.querySelector('dialog [value=yes]')?.click() ?? ({has_left})")
         if form.lacks:
             self.administer("PUT", "/v1/auth/users/alice", {"roles": ["admin"]})
             self.see("Cluster")

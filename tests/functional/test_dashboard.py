@@ -109,7 +109,7 @@ class DashboardTests(DashboardTestCase):
         self.fill("Show keys", "0/A+")
         self.see("200 matches in the first 2,000 of 2,101 keys", "n/0490/a+b")
         self.assertEqual(texts(".matches mark"), ["0/a+"] * 50)
-        browser.run("location.hash = 'keys/theme'")
+        browser.run("location.hash = location.hash.replace('keys', 'keys/theme')")
         self.see("Revision 2")
         node.request("POST", "/v1/compact", {"revision": node.set("z", "").json["revision"]})
         for page in range(2, 6):

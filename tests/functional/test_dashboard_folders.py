@@ -218,7 +218,8 @@ class ChangeTests(FolderTestCase):
         self.run_command()
         self.assertEqual(self.stored(), {"a/1": "new", "a/2": "two"})
         self.click("Refresh")
-        self.see("The history has no deleted key")
+        self.see("needs no undo")
+        self.assertNotIn("raftkv export", self.text())
 
     def test_only_named_keys_return(self) -> None:
         """The command reverts neither a change nor another delete, also not one after the page has shown it."""

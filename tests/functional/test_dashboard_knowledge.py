@@ -73,7 +73,7 @@ class PageTests(FolderTestCase):
         self.assertEqual([url for url in reads() if "keys_only=true" not in url], [])
 
     def test_error_of_earlier_values(self) -> None:
-        """The error of "Show earlier values" goes with the next success."""
+        """The error of "Show earlier values" goes when the node answers again."""
         for number in range(13):
             self.put({"k": f"value {number}"})
         self.go("keys", "k", "value 2")
@@ -81,7 +81,6 @@ class PageTests(FolderTestCase):
         self.click("Show earlier values")
         self.see("there is no leader")
         self.pass_responses()
-        self.click("Show earlier values")
         self.see("The key was created at revision 1.")
         self.assertNotIn("there is no leader", self.text())
 

@@ -172,7 +172,7 @@ class ListTests(FolderTestCase):
         self.go("folder", "a/", "120 keys, read at")
         self.browser.run("document.querySelector('.detail .pager :last-child').click()")
         self.wait_for("document.querySelector('tbody th')?.innerText === '050'")
-        self.wait_for("Boolean(history.state)")
+        self.wait_for("Object.values(history.state).includes(2)")
         self.browser.run("document.querySelector('tbody a').click()")
         self.see("The value is empty.")
         self.browser.run("history.back()")

@@ -7,6 +7,7 @@ import { DECIMAL, Dialog, Failure, mayDiscard, say, WHOLE } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
 const RANGE_FORMS = { prefix: "with a prefix", key: "one key", start: "from start to end" };
+const HIDDEN_END = Symbol("the end of a grant while its form has none; no request includes it");
 const LIFETIMES = [[3600, "in an hour"], [86_400, "in a day"], [30 * 86_400, "in 30 days"], [365 * 86_400, "in a year"], [0, "never"]];
 
 // Each control gets `value` and `set`.
@@ -81,16 +82,17 @@ function Grant({ value, set, onRemove }) {
   const field = fieldsOf(value, set);
   const form = Object.keys(RANGE_FORMS).find((name) => name in value);
   const { namespace, rights } = value;
+  const end = form === "start" ? value.end : value[HIDDEN_END];
   return html`
     <div class="fields grant" role="group" aria-label="Grant">
       <${Field} label="Namespace" required ...${field("namespace")} />
-      <${Select} label="Range" options=${Object.entries(RANGE_FORMS)} value=${form} set=${(other) => set({ namespace, [other]: value[form], rights })} />
+      <${Select} label="Range" options=${Object.entries(RANGE_FORMS)} value=${form} set=${(other) => set({ namespace, [other]: value[form], [other === "start" ? "end" : HIDDEN_END]: end, rights })} />
       ${form === "prefix" && html`<${Field} label="Prefix" placeholder="all keys" ...${field("prefix")} />`}
       ${form === "key" && html`<${Field} label="Key" required=${!value.key} ...${field("key")} />`}
       ${form === "start" &&
       html`
         <${Field} label="Start" ...${field("start")} />
-        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(end) => set({ ...value, end: end || undefined })} />
+        <${Field} label="End, excluded" placeholder="none" value=${value.end} set=${(text) => set({ ...value, end: text || undefined })} />
       `}
       <${Checks} label="Rights" names=${["read", "write", "lock"]} ...${field("rights")} />
       <button type="button" class="quiet" onClick=${onRemove}>Remove this grant</button>
@@ -113,7 +115,7 @@ export const NamespaceFields = ({ field }) => html`
   <${Limit} label="Maximum number of keys" ...${field("max_keys")} />
   <${Limit} label="Maximum bytes of keys and values" ...${field("max_bytes")} />
   <${Limit} label="Maximum number of client ids" ...${field("max_sessions")} />
-  <${Limit} label="Maximum number of leases" ...${field("max_leases")} />
+  <${Limit} label="Maximum number of leases, except those of locks" ...${field("max_leases")} />
   <${Limit} label="Maximum number of lock holders and waiters" ...${field("max_locks")} />
   <${Limit} label="Maximum bytes of lock names" ...${field("max_lock_bytes")} />
   <${Limit} label="Maximum number of watches on a node" ...${field("max_watches")} />
@@ -122,15 +124,15 @@ export const NamespaceFields = ({ field }) => html`
   <${Limit} label="Written bytes per second" ...${field("write_bytes_per_second")} />
 `;
 
-/** @param users those for which the token can be, with their roles. */
-export function TokenFields({ field, users, change }) {
+/** @param users those for which the token can be, with their roles. A chosen role stays for another user, since no role would mean all. */
+export function TokenFields({ field, users }) {
   const [user, roles, ttl] = ["user", "roles", "ttl"].map(field);
   return html`
     <${Field} label="Note" placeholder="what the token is for" ...${field("note")} />
-    <${Select} label="User" options=${users.map(({ name }) => [name])} value=${user.value} set=${(name) => change({ user: name, roles: undefined })} />
+    <${Select} label="User" options=${users.map(({ name }) => [name])} ...${user} />
     <${Checks}
       label="Restrict it to these roles"
-      names=${users.find(({ name }) => name === user.value)?.roles ?? []}
+      names=${[...new Set([...(users.find(({ name }) => name === user.value)?.roles ?? []), ...(roles.value ?? [])])]}
       value=${roles.value}
       set=${(names) => roles.set(names.length ? names : undefined)}
     />
@@ -145,7 +147,7 @@ export function TokenFields({ field, users, change }) {
  */
 export function AccountForm({ title, action = "Save", initial, needsName, Fields, onSave, onClose, ...more }) {
   const [document, setDocument] = useState(initial);
-  const { run, error, isBusy } = useAction();
+  const { run, error, isBusy } = useAction([document]);
   const field = fieldsOf(document, setDocument);
   const close = ({ target }) => target.closest("dialog")?.close();
   const submit = (event) => {
@@ -153,12 +155,13 @@ export function AccountForm({ title, action = "Save", initial, needsName, Fields
     say();
     run(async () => (await onSave(document)) !== false && close(event));
   };
-  const mayClose = () => !isBusy && mayDiscard(); // a request cannot be taken back
+  const isEdited = Object.keys(changesOf(initial, document)).length > 0;
+  const mayClose = () => !isBusy && (!isEdited || mayDiscard()); // a request cannot be taken back
   return html`
     <${Dialog} title=${title} mayClose=${mayClose} onClose=${onClose}>
-      <form class="fields" data-edited=${Object.keys(changesOf(initial, document)).length > 0} onSubmit=${submit}>
+      <form class="fields" data-edited=${isEdited} onSubmit=${submit}>
         ${needsName && html`<${Field} label="Name" required ...${field("name")} />`}
-        <${Fields} field=${field} change=${(fields) => setDocument({ ...document, ...fields })} ...${more} />
+        <${Fields} field=${field} ...${more} />
         <${Failure} error=${error} />
         <div class="actions">
           <button type="button" disabled=${isBusy} onClick=${async (event) => (await mayClose()) && close(event)}>Cancel</button>

@@ -1,14 +1,14 @@
 // Users, roles, tokens, namespaces and the audit trail. Users other than administrators see their own rights and tokens.
 
 import { AccountForm, NamespaceFields, RoleFields, TokenFields, UserFields } from "./account_forms.js";
-import { DEFAULT_NAMESPACE, linkTo } from "./address.js";
+import { DEFAULT_NAMESPACE, linkTo, place, setFilters } from "./address.js";
 import { accountRemoval, createToken, namespaceRemoval, putAccount, readAccounts, readAudit, tokenRemoval } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { bytes, moment, number, plural } from "./format.js";
 import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
 import { Range } from "./rights.js";
-import { ask, Empty, Failure, Message, Pager, say, Table, Text } from "./widgets.js";
-import { html, useEffect, useState } from "./vendor/preact.js";
+import { ask, Empty, Failure, Message, Pager, say, Search, Table, Text, textOf } from "./widgets.js";
+import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
 const RECENT_REVISIONS = 20;
 
@@ -37,10 +37,10 @@ const KINDS = {
     builtIn: ["anonymous"],
     loss: ({ roles }) => `Its roles: ${listed(roles)}. Its password and all its tokens stop working.`,
     columns: [
-      ["User", ({ name, disabled }) => html`${name} ${disabled && html`<span class="badge delete">disabled</span>`}`],
-      ["Roles", ({ roles }) => listed(roles)],
+      ["User", ({ name, disabled }) => html`${textOf(name)} ${disabled && html`<span class="badge delete">disabled</span>`}`],
+      ["Roles", ({ roles }) => textOf(listed(roles))],
       ["Password", (user) => (user.has_password ? "set" : "none")],
-      ["Namespace for etcd", (user) => user.etcd_namespace ?? DEFAULT_NAMESPACE],
+      ["Namespace for etcd", (user) => textOf(user.etcd_namespace ?? DEFAULT_NAMESPACE)],
       RATE,
     ],
   },
@@ -51,7 +51,7 @@ const KINDS = {
       <div>Rights to keys: ${grantList(role)}</div>
       <p>Rights to the cluster: ${listed(role.cluster)}. A role can be removed only if no user has it.</p>
     `,
-    columns: [["Role", ({ name }) => name], ...RIGHTS],
+    columns: [["Role", ({ name }) => textOf(name)], ...RIGHTS],
   },
   namespace: {
     Fields: NamespaceFields,
@@ -61,10 +61,10 @@ const KINDS = {
         ? `${plural(keys, "key")} will be deleted with it (${bytes(size)}), ${plural(leases, "lease")}, and ${plural(locks, "holder or waiter of a lock", "holders or waiters of locks")}. This cannot be undone.`
         : "It is empty.",
     columns: [
-      ["Namespace", ({ name }) => html`<a href=${linkTo("keys", undefined, name)}>${name}</a>`],
+      ["Namespace", ({ name }) => html`<a href=${linkTo("keys", undefined, name)}>${textOf(name)}</a>`],
       ["Keys", (row) => usage(number, row.keys, row.max_keys), "numeric"],
       ["Size", (row) => usage(bytes, row.bytes, row.max_bytes), "numeric"],
-      ["Leases", (row) => usage(number, row.leases, row.max_leases), "numeric"],
+      ["Leases, except those of locks", (row) => usage(number, row.leases, row.max_leases), "numeric"],
       ["Locks", (row) => usage(number, row.locks, row.max_locks), "numeric"],
       RATE,
     ],
@@ -73,11 +73,11 @@ const KINDS = {
 
 /** A table with a search. The API returns all rows, of which only the first matches are shown. */
 function Listing({ kind, rows, columns, onNew }) {
-  const [search, setSearch] = useState("");
+  const { search = "" } = place().filters;
   const found = rows?.filter(({ name, id, user, note, roles }) => [name, id, user, note, roles].join(" ").toLowerCase().includes(search.trim().toLowerCase()));
   return html`
     <div class="toolbar">
-      <input id="search" type="search" placeholder="Search" aria-label="Search" value=${search} onInput=${({ target }) => setSearch(target.value)} />
+      <${Search} label="Search" placeholder="Search" />
       <button type="button" id="new" class="primary" onClick=${onNew}>New ${kind}</button>
     </div>
     ${found && html`<${Table} columns=${columns} rows=${found.slice(0, PAGE_LENGTH)} keyOf=${(row) => row.id ?? row.name} />`}
@@ -134,6 +134,7 @@ function Tokens({ self, isAdmin }) {
   const { data, error, reload } = useRepeated(() => readAccounts("token"), 5, []);
   const [users, setUsers] = useState(null); // while the dialog is open
   const [created, setCreated] = useState(null);
+  const [copied, setCopied] = useState(null);
   const secret = created?.token;
   // The secret goes when its token leaves the list. A list from before its creation lacks it too.
   const listedId = data?.find(({ id }) => id === created?.id)?.id;
@@ -148,9 +149,9 @@ function Tokens({ self, isAdmin }) {
   };
   const columns = [
     ["Token", ({ id }) => html`<code>${id}</code>`],
-    ["User", ({ user }) => user],
+    ["User", ({ user }) => textOf(user)],
     ["Note", ({ login, note }) => (login ? html`<span class="badge">login</span>` : html`<${Text} value=${note} />`)],
-    ["Roles", ({ roles }) => (roles ? listed(roles) : "as the user")],
+    ["Roles", ({ roles }) => (roles ? textOf(listed(roles)) : "as the user")],
     ["Expires", ({ expires }) => (expires ? moment(expires) : "never")],
     ["Action", (token) => html`<button type="button" class="danger" aria-label="Revoke ${token.note || token.id}" onClick=${() => revoke(token)}>Revoke</button>`, "action"],
   ];
@@ -159,9 +160,9 @@ function Tokens({ self, isAdmin }) {
     ${secret &&
     html`<${Message} kind="warning">
       <p><strong>Copy the new token. It is shown only once.</strong></p>
-      <p><code class="secret">${secret}</code></p>
+      <p data-edited=${copied !== secret} onCopy=${() => setCopied(secret)}><code class="secret">${secret}</code></p>
       <div class="actions">
-        <button type="button" onClick=${() => action.run(() => navigator.clipboard.writeText(secret).then(() => say("Copied.")))}>Copy</button>
+        <button type="button" onClick=${() => action.run(() => navigator.clipboard.writeText(secret).then(() => (setCopied(secret), say("Copied."))))}>Copy</button>
         <button type="button" onClick=${() => setCreated(null)}>Hide</button>
       </div>
     </${Message}>`}
@@ -181,10 +182,10 @@ function Tokens({ self, isAdmin }) {
 const AUDIT_COLUMNS = [
   ["Time", ({ time }) => moment(time)],
   ["Revision", ({ revision }) => number(revision), "numeric"],
-  ["User", ({ user, token }) => html`<span title=${token && `token ${token}`}>${user}</span>`],
-  ["Address", ({ address }) => address ?? "–", "address"],
+  ["User", ({ user, token }) => html`<span title=${token && `token ${token}`}>${textOf(user)}</span>`],
+  ["Address", ({ address }) => textOf(address ?? "–")],
   ["Change", ({ action }) => action.replaceAll("_", " ")],
-  ["Namespace", ({ namespace }) => namespace ?? "–"],
+  ["Namespace", ({ namespace }) => textOf(namespace ?? "–")],
   ["Key or name", ({ key, name }) => html`<${Text} value=${key ?? name ?? "–"} />`],
 ];
 
@@ -205,19 +206,25 @@ function AuditEntries({ query }) {
 /** @param revision the current one; the list starts shortly before it. */
 function Audit({ revision }) {
   const [first] = useState(Math.max(0, revision - RECENT_REVISIONS));
-  const [query, setQuery] = useState({ from_revision: first });
+  const { prefix, user, from_revision = first } = place().filters;
+  const query = { prefix, user, from_revision };
+  const [shows, setShows] = useState(0);
+  const form = useRef();
+  useEffect(() => form.current.reset(), [JSON.stringify(query)]); // to the filters of the address, as after Back
   const submit = (event) => {
     event.preventDefault();
-    setQuery(Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, value.trimEnd()]).filter(([, value]) => value)));
+    const typed = Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, value.trimEnd()]));
+    setFilters({ ...typed, from_revision: typed.from_revision || "0" });
+    setShows(shows + 1);
   };
   return html`
-    <form class="fields filters" onSubmit=${submit}>
-      <label>Keys that start with <input id="search" name="prefix" autocapitalize="none" /></label>
-      <label>User <input name="user" autocapitalize="none" /></label>
-      <label>From revision <input name="from_revision" inputmode="numeric" pattern="[0-9]*" defaultValue=${first} /></label>
+    <form ref=${form} class="fields filters" onSubmit=${submit}>
+      <label>Keys that start with <input id="search" name="prefix" autocapitalize="none" defaultValue=${prefix ?? ""} /></label>
+      <label>User <input name="user" autocapitalize="none" defaultValue=${user ?? ""} /></label>
+      <label>From revision <input name="from_revision" inputmode="numeric" pattern="[0-9]*" defaultValue=${from_revision} /></label>
       <button id="refresh">Show</button>
     </form>
-    <${AuditEntries} key=${query} query=${query} />
+    <${AuditEntries} key=${JSON.stringify([shows, query])} query=${query} />
   `;
 }
 
@@ -225,7 +232,7 @@ export function Accounts({ self, rights, state, item }) {
   if (!rights.has("admin"))
     return html`
       <h1>Your account</h1>
-      <div class="accounts"><${Table} columns=${[["User", () => self.user], ["Roles", () => listed(self.roles)], ...RIGHTS]} rows=${[self]} /></div>
+      <div class="accounts"><${Table} columns=${[["User", () => textOf(self.user)], ["Roles", () => textOf(listed(self.roles))], ...RIGHTS]} rows=${[self]} /></div>
       <section class="accounts"><h2>Tokens</h2><${Tokens} self=${self} /></section>
     `;
   const parts = {

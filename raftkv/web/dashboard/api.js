@@ -7,6 +7,7 @@ const TIMEOUT_MS = 15_000;
 const OVERDUE_MS = 3200; // without a leader, a node refuses a request after 3 s, which is no silence
 const TOLERANCE_PATH = "v1/cluster/fault-tolerance"; // takes as long again if a voter lags
 const FIRST_SEARCHED = 1000; // revisions, in the search for deleted keys
+const MOST_SEARCHED = 64_000; // the search shows progress only between its parts
 const NAMES_AT_ONCE = 2000; // of a folder or a lease
 const RECONNECT_MS = 2000;
 const PROGRESS_SECONDS = 2; // of a watch
@@ -155,6 +156,7 @@ const roleFields = ({ grants = [], cluster }) => ({
  * @param before the document at the start of the edit; `{}` for a new one.
  */
 export async function putAccount(kind, before, document) {
+  if ([".", ".."].includes(document.name)) throw new Error(`A ${kind} cannot have the name "${document.name}", since a URL cannot hold it.`);
   const check = async ({ isSent } = {}) => {
     const current = (await readAccounts(kind)).find(({ name }) => name === document.name);
     if (before.name ? current && !Object.keys(changesOf(before, current)).length : !current) return;
@@ -225,7 +227,7 @@ async function searchDeletes(search, range, undoOf, known) {
   const first = known && !search.isContinued && (await undoOf(known).catch(noteCompaction));
   if (first) await search.show({ revision: known, ...first });
   search.end ??= (await poll()).revision + 1;
-  for (let size = FIRST_SEARCHED; search.end > Math.max(1, compacted); size *= 4) {
+  for (let size = FIRST_SEARCHED; search.end > Math.max(1, compacted); size = Math.min(4 * size, MOST_SEARCHED)) {
     const [start, deletes] = [Math.max(1, search.end - size), new Map()];
     for (let from = start; (from = Math.max(from, compacted)) < search.end; ) {
       const { events = [], revision = 0 } = (await poll(from).catch(noteCompaction)) ?? {};
@@ -233,9 +235,9 @@ async function searchDeletes(search, range, undoOf, known) {
       from = Math.max(from, revision + 1);
     }
     for (const [revision, keys] of [...deletes].reverse()) {
-      const undo = revision !== known && revision > compacted && (await undoOf(revision, keys).catch(noteCompaction));
+      const undo = revision > compacted && (await undoOf(revision, keys).catch(noteCompaction));
       search.end = revision;
-      if (undo) await search.show({ revision, ...undo });
+      if (undo && revision !== known) await search.show({ revision, ...undo });
     }
     search.end = start;
   }
@@ -261,18 +263,33 @@ function spanOf(keys) {
 
 /**
  * Search the deletes in a folder with keys that had no lease and are still missing; `names` has these, or the first of
- * them if there may be more (`isPartial`). `existing` has the keys of that delete that were set since.
+ * them if there may be more (`isPartial`). Of the other keys of that delete, `existing` has those that were set since, and
+ * `older` those with a newer delete that was shown.
  *
- * @param known the revision at which the whole folder was deleted.
+ * @param known the revision at which the whole folder was deleted, and `resumed` that of the result to begin with. Both
+ *   are shown even if they have nothing to undo.
+ * @param withOlder whether to show a delete that has only `older` keys.
  */
-export function searchMissingKeys(search, prefix, known) {
+export function searchMissingKeys(search, prefix, { known, resumed, withOlder }) {
+  const [present, shownAt] = [new Set(), new Map()];
   const undoOf = async (revision, deleted) => {
-    const existing = [];
+    const isOlder = (key) => shownAt.get(key) > revision;
+    const isWanted = (key) => !present.has(key) && (withOlder || !isOlder(key));
+    const isExpected = [known, resumed].includes(revision);
+    if (!isExpected && ![...deleted].some(isWanted)) return; // so a key that is deleted often costs no further requests
+    const [missing, existing] = [[], []];
+    let isPartial;
     for await (const page of pagesOfNames(search, prefix, deleted, revision - 1)) {
       const names = new Set(page.kvs.filter(({ key, lease }) => !lease && (deleted?.has(key) ?? true)).map(({ key }) => key));
       if (names.size) for await (const { kvs } of pagesOfNames(search, prefix, names)) kvs.forEach(({ key }) => names.delete(key) && existing.push(key));
-      if (names.size) return { names: [...names], existing, isPartial: Boolean(page.continue) };
+      missing.push(...names);
+      isPartial = Boolean(page.continue);
+      if (missing.some((key) => withOlder || !isOlder(key))) break;
     }
+    const [names, older] = [missing.filter((key) => !isOlder(key)), missing.filter(isOlder)];
+    for (const key of existing) present.add(key);
+    for (const key of (isPartial && deleted) || names) if (!isOlder(key)) shownAt.set(key, revision);
+    if (isExpected || (!(revision > resumed) && (names.length || (withOlder && older.length)))) return { names, older, existing, isPartial };
   };
   return searchDeletes(search, { prefix }, undoOf, known);
 }

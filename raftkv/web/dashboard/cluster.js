@@ -5,7 +5,7 @@ import ALARMS from "./alarms.js";
 import { readFaultTolerance } from "./api.js";
 import { bytes, duration, measure, number, plural } from "./format.js";
 import { useRepeated } from "./live.js";
-import { Empty, Message, Table } from "./widgets.js";
+import { Empty, Message, Table, textOf } from "./widgets.js";
 import { html } from "./vendor/preact.js";
 
 const MAX_SAMPLES = 90;
@@ -153,15 +153,15 @@ function SlowRequests({ statuses }) {
   const rows = all.sort((one, other) => one.age - other.age).slice(0, MAX_SLOW_REQUESTS);
   const advice = new Set(rows.map((request) => ADVICE.slow[request.waited_for] ?? ADVICE.slow.unknown));
   const columns = [
-    ["Operation", ({ operation }) => operation],
-    ["Node", ({ node }) => node],
-    ["Caller", ({ user, client }) => (user ? `${user} from ${client}` : client)],
+    ["Operation", ({ operation }) => textOf(operation)],
+    ["Node", ({ node }) => textOf(node)],
+    ["Caller", ({ user, client }) => textOf(user ? `${user} from ${client}` : client)],
     ["Count", ({ count }) => number(count), "numeric"],
     ["Latest", ({ age }) => `${duration(age)} ago`, "numeric"],
     ["Took", (request) => `${measure(request.duration)} s`, "numeric"],
     ["Size", (request) => bytes(request.size_bytes), "numeric"],
     ["Result", ({ result }) => result, "numeric"],
-    ["Waited for", ({ reason }) => reason],
+    ["Waited for", ({ reason }) => textOf(reason)],
   ];
   return (
     all.length > 0 &&

@@ -24,7 +24,7 @@ const CopyFields = ({ field, source, isFolder, tooLarge }) => html`
 `;
 
 /** @param range `{ key }` or `{ prefix }`. */
-export function Copy({ range, onChanged }) {
+export function Copy({ range, rights, onChanged }) {
   const [isOpen, setOpen] = useState(false);
   const [tooLarge, setTooLarge] = useState(null);
   const link = useRef(); // of the copy
@@ -32,7 +32,8 @@ export function Copy({ range, onChanged }) {
   const source = range.key ?? range.prefix;
   const save = async ({ target }) => {
     setTooLarge(null);
-    const copied = await copyKeys(queryOf(range), source, isFolder ? { prefix: target } : { key: target }).catch((error) => {
+    const written = isFolder ? { prefix: target } : { key: target };
+    const copied = await copyKeys(queryOf(range), source, written).catch(rights.explainWrite(written)).catch((error) => {
       if (!isFolder || !error.isTooLarge) throw error;
       setTooLarge({ target, limit: error.message.match(/limits\.\w+/)?.[0] }); // the rest may describe only the first keys
     });

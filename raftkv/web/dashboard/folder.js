@@ -1,15 +1,16 @@
 // A folder: all keys below it with the start of their values, one page at a time.
 
-import { linkTo } from "./address.js";
+import { linkTo, VISITED } from "./address.js";
 import { folderRemoval, readKeys, readRecords, searchMissingKeys } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { bytes, number, plural } from "./format.js";
-import { useAction, usePages, useSearch } from "./live.js";
+import { Progress, Written } from "./key.js";
+import { maySucceedLater, useAction, usePages, useRetry, useSearch } from "./live.js";
 import { useManagedNotice } from "./managed.js";
 import { RestoreCommand } from "./shell_commands.js";
 import { bytesOf } from "./values.js";
-import { Failure, Message, Names, Pager, Path, sinceCompaction, Table, Text } from "./widgets.js";
+import { Failure, keyLink, Message, Names, Pager, Path, sinceCompaction, Table, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
 
 const UNASKED_BYTES = 2_000_000; // of values on a page
@@ -41,6 +42,7 @@ function Rows({ prefix, kvs }) {
   useEffect(() => {
     if (isRunning) advance(starts, kvs, leftBytes).then(setStarts, setError);
   }, [starts, isRunning]);
+  useRetry(error, () => setError(null));
   const columns = [
     ["Key", ({ key }) => html`<a href=${linkTo("keys", key)}><${Text} value=${key.slice(prefix.length) || "(the folder's own key)"} /></a>`],
     ["Value", ({ text, note = "not read" }) => (text ? html`<code><${Text} value=${text} /></code>` : html`<span class="note">${note}</span>`)],
@@ -54,50 +56,68 @@ function Rows({ prefix, kvs }) {
 }
 
 /** A delete with the command that undoes it, or the reason why the search has none. */
-function Undo({ prefix, isContinued, revision, names, existing, isPartial, isTooLong, compacted }) {
-  if (isTooLong) return html`<p class="note">The history is too long to search all of it at once.</p>`;
+function Undo({ prefix, mayAudit, isContinued, revision, names, older, existing, isPartial, compacted }) {
   if (!names) return html`<p class="note">The history has no ${isContinued && "further "}deleted key of this folder that is still missing and had no lease.${sinceCompaction(compacted)}</p>`;
+  if (!names.length && !older.length)
+    return html`<p>The delete at revision ${number(revision)} ${existing.length ? "needs no undo: its keys without a lease exist again" : "has no undo, since its keys had a lease"}.</p>`;
+  const groups = [
+    [names, "is", "are", "still missing:"],
+    [older, "has", "have", "a newer delete too. If such a key is still missing, the command restores this older value:"],
+    [existing, "exists", "exist", "again. The command sets such a key only if it is missing by then:"],
+  ].filter(([keys]) => keys.length);
+  const group = ([keys, one, many, rest], place) => html`
+    <p>${place ? "It also" : `Revision ${number(revision)}`} deleted ${isPartial && "at least "}${plural(keys.length, `key that ${one}`, `keys that ${many}`)} ${rest}</p>
+    <${Names} names=${keys} show=${keyLink} />
+  `;
   return html`
     <${Message} kind="warning">
-      <p>Revision ${number(revision)} deleted ${isPartial && "at least "}${plural(names.length, "key that is", "keys that are")} still missing:</p>
-      <${Names} names=${names} count=${names.length} />
-      ${existing.length > 0 &&
-      html`<p>It also deleted ${isPartial && "at least "}${plural(existing.length, "key that exists", "keys that exist")} again. The command sets such a key only if it is missing by then:</p>
-        <${Names} names=${existing} count=${existing.length} />`}
+      ${mayAudit && html`<${Written} key=${revision} revision=${revision} />`} ${groups.map(group)}
       <p>Until the next compaction, this command undoes that delete, except for keys that had a lease.</p>
       <${RestoreCommand} prefix=${prefix} revision=${revision} />
     </${Message}>
   `;
 }
 
-/** @param deletedAt the revision at which this page has deleted the folder. */
-function MissingKeys({ prefix, deletedAt }) {
-  const { data, error, next, isContinued } = useSearch((search) => searchMissingKeys(search, prefix, deletedAt), [deletedAt]);
-  // During a search the button stays, and keeps the focus.
+/**
+ * The search of the history, which goes from one delete to the next on a click. Back and a reload return to the same delete.
+ *
+ * @param deletedAt the revision at which this page has deleted the folder. Then, or if it `isEmpty`, the search needs no first click.
+ */
+function MissingKeys({ prefix, deletedAt, isEmpty, mayAudit }) {
+  const [asked, ask] = useState(VISITED.get("deletes") ?? (isEmpty || deletedAt ? { known: deletedAt } : null));
+  const withOlder = asked?.withOlder;
+  const { data, error, next, end, isContinued } = useSearch(async (search) => asked && searchMissingKeys(search, prefix, asked), [asked]);
+  useMemo(() => data?.revision && VISITED.set("deletes", { resumed: data.revision, withOlder }), [data]); // an effect could come after a click on a name
+  const isBusy = Boolean(asked) && !data && (!error || maySucceedLater(error));
+  const result = () => {
+    if (error) return html`<${Failure} error=${error} />`;
+    if (!data || data.isTooLong) return html`<${Progress} end=${end} ...${data} />`;
+    return html`<${Undo} prefix=${prefix} mayAudit=${mayAudit} isContinued=${isContinued || asked.resumed > 0} ...${data} />`;
+  };
+  // One button has all steps, and so keeps the focus.
   return html`
-    ${data ? html`<${Undo} prefix=${prefix} isContinued=${isContinued} ...${data} />` : error ? html`<${Failure} error=${error} />` : html`<p class="note">Searching the history…</p>`}
-    ${(next || (isContinued && !data)) && html`<p key="more"><button type="button" aria-disabled=${!next} onClick=${next}>Find more deleted keys</button></p>`}
+    <div class="toolbar">
+      <button type="button" aria-disabled=${isBusy} onClick=${next ?? (() => isBusy || ask({ withOlder }))}>${!asked ? "Find deleted keys" : isBusy ? "Searching…" : next ? "Find more deleted keys" : "Search again"}</button>
+      ${asked && html`<label><input type="checkbox" checked=${withOlder} onChange=${({ target }) => ask({ withOlder: target.checked })} /> Include older deletes of each key</label>`}
+    </div>
+    ${asked && result()}
   `;
 }
 
-/** @param offersWayBack whether to search the history: at once for an empty or deleted folder, and else on a click. */
-function Contents({ prefix, offersWayBack, deletedAt, onRefresh }) {
-  const [isAsked, setAsked] = useState(false);
+/** @param search returns what stands above the keys, and is given whether there are none. */
+function Contents({ prefix, onRefresh, search }) {
   const pages = usePages(readKeys, { prefix, keys_only: true }, 0);
   const at = useMemo(() => pages.at, [pages.data?.revision]); // later pages have the revision of the first one
-  const searches = isAsked || pages.data?.count === 0 || deletedAt > 0;
-  useEffect(() => setAsked(searches), [searches]); // the search keeps its place after an undo
-  if (pages.error) return html`<${Failure} error=${pages.error} />`;
-  if (!pages.data) return html`<p class="note">Reading…</p>`;
+  if (!pages.data) return pages.error ? html`<${Failure} error=${pages.error} />` : html`<p class="note">Reading…</p>`;
   const { kvs, count } = pages.data;
   return html`
     <p class="note">
       ${plural(count, "key")}, read at ${new Date(at).toLocaleTimeString("en-GB")}${" "}
       <button type="button" class="quiet" onClick=${onRefresh}>Refresh</button>
-      ${offersWayBack && !searches && html`<button type="button" class="quiet" onClick=${() => setAsked(true)}>Find deleted keys</button>`}
     </p>
-    ${offersWayBack && searches && html`<${MissingKeys} prefix=${prefix} deletedAt=${deletedAt} />`}
-    ${count > 0 && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
+    ${search(count === 0)}
+    <${Failure} error=${pages.error} />
+    ${count > 0 && !pages.error && html`<${Rows} key=${pages.at} prefix=${prefix} kvs=${kvs} />`}
     <${Pager} pages=${pages} />
   `;
 }
@@ -117,16 +137,17 @@ export function FolderView({ prefix, rights, refreshes, onChanged }) {
   const report = ({ count }) => `${plural(count, "key was", "keys were")} deleted.`;
   const changed = (result) => (setDeletedAt(result?.revision), onChanged());
   const remove = () => confirmed(folderRemoval(prefix), { title: "Delete this folder?", action: "Delete", describe, report, onChanged: changed });
+  const search = (isEmpty) => mayWrite && html`<${MissingKeys} prefix=${prefix} deletedAt=${deletedAt} isEmpty=${isEmpty} mayAudit=${rights.has("admin")} />`;
   return html`
     <div class="detail-head">
       <${Path} name=${prefix} rights=${rights} />
       ${prefix &&
       html`<div class="actions">
-        ${rights.has("write") && html`<${Copy} range=${{ prefix }} onChanged=${onChanged} />`}
+        ${rights.has("write") && html`<${Copy} range=${{ prefix }} rights=${rights} onChanged=${onChanged} />`}
         ${mayWrite && html`<button type="button" class="danger" disabled=${isBusy} onClick=${() => run(remove)}>Delete</button>`}
       </div>`}
     </div>
     ${managed}
-    <${Contents} key=${refreshes} prefix=${prefix} offersWayBack=${mayWrite} deletedAt=${deletedAt} onRefresh=${onChanged} />
+    <${Contents} key=${refreshes} prefix=${prefix} search=${search} onRefresh=${onChanged} />
   `;
 }

@@ -6,7 +6,7 @@ import { confirmed } from "./confirmation.js";
 import { Copy } from "./copy_form.js";
 import { Difference } from "./difference.js";
 import { bytes, duration, moment, number } from "./format.js";
-import { useAction, useRepeated, useSearch, whileVisible } from "./live.js";
+import { useAction, useRepeated, useRetry, useSearch, whileVisible } from "./live.js";
 import { useManagedNotice } from "./managed.js";
 import { base64Of, bytesOf, editorOf, hexLines, indentedJson, jsonMistake, jsonParts } from "./values.js";
 import { ask, DECIMAL, Failure, mayDiscard, Message, NotLive, Path, say, signOf, sinceCompaction, Text } from "./widgets.js";
@@ -69,7 +69,7 @@ function Expiry({ lease }) {
 }
 
 /** When a revision was written and by whom; nothing if the node does not know. It needs the right `admin`. */
-function Written({ revision }) {
+export function Written({ revision }) {
   const { data } = useRepeated(() => readAuthor(revision), 0, [revision]);
   return data && html`<span class="written">${moment(data.time)} by <${Text} value=${data.user} /></span>`;
 }
@@ -82,7 +82,7 @@ function Written({ revision }) {
  * @param onDone called with the name and the replaced revision when the key was set, or with no argument if the user gives up.
  * @param children further fields, for which `isEdited` says whether they were changed.
  */
-function KeyForm({ name, record, base, lostLease, onDone, isEdited, children }) {
+function KeyForm({ name, record, base, lostLease, rights, onDone, isEdited, children }) {
   const editor = useMemo(() => editorOf(record), [record]);
   const form = useRef();
   useEffect(() => (say(), form.current.querySelector("input, textarea").focus()), []);
@@ -92,14 +92,14 @@ function KeyForm({ name, record, base, lostLease, onDone, isEdited, children }) 
   const [expiry, setExpiry] = useState(firstExpiry);
   const [lost, setLost] = useState(lostLease);
   const [ttl, setTtl] = useState("3600");
-  const { run, error, isBusy, isInDoubt } = useAction();
+  const { run, error, isBusy, isInDoubt } = useAction([name, value, file, expiry, ttl]);
   const [outcome, setOutcome] = useState({});
   const write = async (revision) => {
     setOutcome({});
     const content = file !== null ? { value_base64: file } : editor.stored(value);
     const life = { keep: { lease: record.lease }, after: { ttl: Number(ttl) } }[expiry];
     const withoutLease = async (error) => (error.code === "lease_not_found" && life?.lease ? { found: await readKey(name) } : Promise.reject(error));
-    const conflict = await putKey(name, revision, content, life).catch(withoutLease);
+    const conflict = await putKey(name, revision, content, life).catch(withoutLease).catch(rights.explainWrite({ key: name }));
     if (conflict && life?.lease && !(await isLiving(life.lease))) {
       setLost(life.lease);
       setExpiry("never");
@@ -189,7 +189,7 @@ export function NewKey({ rights, onChanged }) {
   };
   return html`
     <h2>New key</h2>
-    <${KeyForm} name=${name} record=${{ value: "" }} base=${0} isEdited=${name !== ""} onDone=${done}>
+    <${KeyForm} name=${name} record=${{ value: "" }} base=${0} rights=${rights} isEdited=${name !== ""} onDone=${done}>
       <label>Key <input id="name" required autocomplete="off" spellcheck=${false} value=${name} onInput=${(event) => setName(event.target.value)} /></label>
       ${managed}
     </${KeyForm}>
@@ -234,17 +234,21 @@ function DeletedValues() {
   return html`<p class="note">To see values from before a delete, run <code>${command}</code>.</p>`;
 }
 
+/** How far a search of the history has come. */
+export const Progress = ({ end, isTooLong }) =>
+  html`<p class="note">${isTooLong ? "The history is too long to search all of it at once." : "Searching the history…"}${end && ` The search has gone back to revision ${number(end)}.`}</p>`;
+
 /**
  * The value that a key had before its last delete.
  *
  * @param deletedAt the revision of that delete, if the page has seen it.
  */
 function LastValue({ name, deletedAt, mayAudit, onRestore }) {
-  const { data, error, next } = useSearch((search) => searchLastValue(search, name, deletedAt), [deletedAt]);
+  const { data, error, next, end } = useSearch((search) => searchLastValue(search, name, deletedAt), [deletedAt], { restarts: true });
   if (error) return html`<${Failure} error=${error} />`;
-  if (!data) return html`<p class="note">Searching the history…</p>`;
+  if (!data) return html`<${Progress} end=${end} />`;
   const { revision, before: record, isTooLong, compacted } = data;
-  if (isTooLong) return html`<p>The history is too long to search all of it at once. <button type="button" onClick=${next}>Continue</button></p>`;
+  if (isTooLong) return html`<${Progress} end=${end} isTooLong /><p><button type="button" onClick=${next}>Continue</button></p>`;
   if (!record) return html`<p>The history has no value of this key.${sinceCompaction(compacted)}</p>`;
   return html`
     <div class="detail-head">
@@ -280,6 +284,7 @@ function Versions({ record, current, mayAudit, onRestore }) {
     setVersions(found);
   };
   useEffect(() => void more(), []);
+  useRetry(error, more);
   return html`
     ${versions.length > 0 &&
     html`<ol class="history">
@@ -342,7 +347,7 @@ export function KeyView({ name, rights, onChanged }) {
     const isChanged = (record?.mod_revision ?? 0) !== draft.base;
     return html`
       ${title} ${notices} ${isChanged && html`<${Message} kind="warning">This key was ${record ? "set" : "deleted"} since you began to edit.</${Message}>`}
-      <${KeyForm} name=${name} record=${draft.record} base=${draft.base} lostLease=${draft.lostLease} onDone=${done} />
+      <${KeyForm} name=${name} record=${draft.record} base=${draft.base} lostLease=${draft.lostLease} rights=${rights} onDone=${done} />
     `;
   }
   // An earlier value never brings its lease back.
@@ -367,7 +372,7 @@ export function KeyView({ name, rights, onChanged }) {
       ${title}
       <div class="actions">
         ${mayWrite && html`<button type="button" id="edit" class="primary" onClick=${() => edit(record)}>Edit</button>`}
-        ${rights.has("write") && html`<${Copy} range=${{ key: name }} onChanged=${onChanged} />`}
+        ${rights.has("write") && html`<${Copy} range=${{ key: name }} rights=${rights} onChanged=${onChanged} />`}
         ${mayWrite && html`<button type="button" class="danger" onClick=${remove}>Delete</button>`}
       </div>
     </div>

@@ -4,7 +4,7 @@
 import { linkTo } from "./address.js";
 import { readKeys } from "./api.js";
 import { number, plural } from "./format.js";
-import { maySucceedLater, PAGE_LENGTH, RETRY_SECONDS } from "./live.js";
+import { PAGE_LENGTH, useRetry } from "./live.js";
 import { queryOf, restOf } from "./rights.js";
 import { Failure, Pager, Text } from "./widgets.js";
 import { html, useEffect, useMemo, useState } from "./vendor/preact.js";
@@ -56,10 +56,7 @@ export function Matches({ ranges, part, tree: { pages, selected } }) {
     if (isRunning) advance(search, ranges, pattern).then((next) => isWanted && setSearch(next), (error) => isWanted && setPause({ error }));
     return () => (isWanted = false);
   }, [search, isRunning]);
-  useEffect(() => {
-    const timer = maySucceedLater(pause?.error) && setTimeout(setPause, RETRY_SECONDS * 1000, null);
-    return () => clearTimeout(timer);
-  }, [pause]);
+  useRetry(pause?.error, () => setPause(null));
   const link = (key) => {
     const { 0: found, index } = key.match(pattern);
     return html`<a href=${linkTo("keys", key)} aria-current=${key === selected ? "true" : undefined}><${Text} value=${key} marked=${[index, index + found.length]} /></a>`;

@@ -1,6 +1,6 @@
 // The keys as a tree. Each open folder shows one page, so neither a request nor the page grows with the number of keys.
 
-import { linkTo } from "./address.js";
+import { linkTo, place, setFilters, VISITED } from "./address.js";
 import { readKeys } from "./api.js";
 import { FolderView } from "./folder.js";
 import { plural } from "./format.js";
@@ -90,9 +90,9 @@ function moveInTree(event) {
 /** @param item the folder or the key in the address; "" for the root or a new key, undefined for none. */
 export function Keys({ item, isFolder, rights }) {
   const [folder, selected] = isFolder ? [item] : [undefined, item];
-  const [isByPrefix, setByPrefix] = useState(false);
-  const [wanted, setWanted] = useState("");
-  const [typed, setTyped] = useState("");
+  const { by, search: typed = "" } = place().filters;
+  const isByPrefix = by === "prefix";
+  const [wanted, setWanted] = useState(typed);
   const [refreshes, setRefreshes] = useState(0);
   const tree = { open: useRef(new Set()).current, pages: useMemo(() => new Map(), [wanted]), selected, folder };
   const [prefix, part] = isByPrefix ? [wanted.trimEnd(), ""] : ["", wanted.trim() || wanted];
@@ -110,13 +110,13 @@ export function Keys({ item, isFolder, rights }) {
     setWanted(event.target.value);
     setLeaving(true);
   };
-  const changed = () => setRefreshes((count) => count + 1);
+  const changed = () => (VISITED.set("deletes", undefined), setRefreshes((count) => count + 1));
   return html`
     <h1 class="visually-hidden">Keys</h1>
     <div class="split ${item === undefined ? "" : "has-selection"}">
       <section class="tree" aria-label="All keys">
         <div class="toolbar search">
-          <select aria-label="Kind of search" onChange=${({ target }) => setByPrefix(target.value === "prefix")}>
+          <select aria-label="Kind of search" value=${isByPrefix ? "prefix" : "part"} onChange=${({ target }) => setFilters({ by: target.value })}>
             <option value="part">Contains</option>
             <option value="prefix">Starts with</option>
           </select>
@@ -128,7 +128,7 @@ export function Keys({ item, isFolder, rights }) {
             autocomplete="off"
             spellcheck=${false}
             value=${typed}
-            onInput=${(event) => (setTyped(event.target.value), setLeaving(false))}
+            onInput=${(event) => (setFilters({ search: event.target.value }), setLeaving(false))}
             onKeyDown=${leave}
             onBlur=${() => setLeaving(false)}
           />

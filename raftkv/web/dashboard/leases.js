@@ -5,7 +5,7 @@ import { leaseRemoval, readLease, readLeases } from "./api.js";
 import { confirmed } from "./confirmation.js";
 import { duration, plural } from "./format.js";
 import { PAGE_LENGTH, usePages, useRepeated } from "./live.js";
-import { Empty, Failure, Names, Pager, Table, Text } from "./widgets.js";
+import { Empty, Failure, keyLink, Names, Pager, Table } from "./widgets.js";
 import { html, useState } from "./vendor/preact.js";
 
 /** The first keys of a lease, read while they are wanted. */
@@ -13,7 +13,7 @@ function LeaseKeys({ lease, count }) {
   const { data, error } = useRepeated(() => readLease(lease, PAGE_LENGTH), 2, [lease, count]);
   if (error) return html`<${Failure} error=${error} />`;
   if (!data) return html`<p class="note">Reading…</p>`;
-  return html`<${Names} names=${data.keys} count=${data.count} limit=${PAGE_LENGTH} show=${(key) => html`<a href=${linkTo("keys", key)}><${Text} value=${key} /></a>`} />`;
+  return html`<${Names} names=${data.keys} count=${data.count} limit=${PAGE_LENGTH} show=${keyLink} />`;
 }
 
 function KeyCount({ lease, count, startsOpen }) {
@@ -36,9 +36,9 @@ const readOne = (lease) =>
   readLease(lease, 1).then((found) => ({ leases: [found] }), (error) => (error.code === "lease_not_found" ? { leases: [] } : Promise.reject(error)));
 
 /** @param item the only lease to show. */
-export const Leases = ({ item, rights }) => html`<${LeaseList} key=${item} seesAll=${rights.has("admin")} only=${/^\d+$/.test(item) ? item : undefined} />`;
+export const Leases = ({ item, self, rights }) => html`<${LeaseList} key=${item} isAnonymous=${self.how === "anonymous"} seesAll=${rights.has("admin")} only=${/^\d+$/.test(item) ? item : undefined} />`;
 
-function LeaseList({ only, seesAll }) {
+function LeaseList({ only, isAnonymous, seesAll }) {
   const pages = usePages(only ? () => readOne(only) : readLeases, {}, 2, { isEmpty: ({ leases }) => !leases.length });
   const revoke = ({ lease }) => {
     const report = ({ deleted }) => `Lease ${lease} was revoked, and ${plural(deleted, "key")} deleted.`;
@@ -60,7 +60,7 @@ function LeaseList({ only, seesAll }) {
     ${pages.data && !isForeign && !leases.length && !pages.next && !pages.previous && html`<${Empty} title=${none}>${only && "It has ended, or has never existed. "}A lease deletes its keys when its client stops renewing it. Keys with a time to live have one, and so do locks.</${Empty}>`}
     ${leases.length > 0 &&
     html`
-      ${!only && html`<p class="note">${plural(pages.data.count, "lease")}${!seesAll && "; those of other users are not listed"}</p>`}
+      ${!only && html`<p class="note">${plural(pages.data.count, "lease")}${!seesAll && (isAnonymous ? " of clients without a login" : "; those of other users are not listed")}. The list includes the leases of locks.</p>`}
       <${Table} columns=${columns} rows=${leases} keyOf=${({ lease }) => lease} />
     `}
     <${Pager} pages=${pages} />

@@ -1,13 +1,22 @@
 // Data that stays current: reads that are repeated while the page is visible, and pages of long lists.
 
+import { VISITED } from "./address.js";
 import { useEffect, useRef, useState } from "./vendor/preact.js";
 
 export const PAGE_LENGTH = 50;
 
-export const RETRY_SECONDS = 2;
+const RETRY_SECONDS = 2;
 const MAX_SEARCH_REQUESTS = 100; // for each click
 
 export const maySucceedLater = (error) => error?.isTemporary || error?.status === 429;
+
+/** Call `retry` a while after each error of a read that may succeed later. */
+export function useRetry(error, retry) {
+  useEffect(() => {
+    const timer = maySucceedLater(error) && setTimeout(retry, RETRY_SECONDS * 1000);
+    return () => clearTimeout(timer);
+  }, [error]);
+}
 
 /**
  * Read again every `seconds`, and at once when `inputs` change or the page becomes visible. With 0, read once, or until
@@ -73,18 +82,19 @@ export function whileVisible(start) {
 
 /**
  * Search the history backwards. The search pauses at each result, and with `isTooLong` after some requests; `next` continues it.
- * When the page becomes visible, it begins again at the revision of the last `next`, since its result may be out of date.
+ * `end` is the revision that it has reached.
  *
  * @param run is given the search: it makes requests with `send`, awaits `show` for a result, and keeps in `end` the oldest
  *   revision that it has examined. Its own result is the last `data`.
+ * @param restarts whether it begins again at the revision of the last `next` when the page becomes visible.
  */
-export function useSearch(run, inputs) {
+export function useSearch(run, inputs, { restarts = false } = {}) {
   const [state, setState] = useState({});
   useEffect(() => {
     let origin = {};
-    return whileVisible(() => {
+    const start = () => {
       let [left, isWanted] = [MAX_SEARCH_REQUESTS, true];
-      const report = (now) => isWanted && setState({ ...now, isContinued: origin.isContinued });
+      const report = (now) => isWanted && setState({ ...now, end: search.end, isContinued: origin.isContinued });
       const show = async (data) => {
         await new Promise((resume) => report({ data, next: () => isWanted && resume() }));
         [origin, left] = [{ end: search.end, isContinued: true }, MAX_SEARCH_REQUESTS];
@@ -93,6 +103,7 @@ export function useSearch(run, inputs) {
       const send = async (read, isRepeat) => {
         if (left <= 0 || !isWanted) await show({ isTooLong: true }); // an unwanted search stays here
         left -= 1;
+        if (!isRepeat) report({});
         return read().catch(async (error) => {
           if (!maySucceedLater(error)) throw error;
           if (error.status !== 429 || isRepeat) report({ error }); // a long search reaches a rate limit again and again
@@ -104,16 +115,11 @@ export function useSearch(run, inputs) {
       const search = { ...origin, send, show };
       run(search).then((data) => report({ data }), (error) => report({ error }));
       return () => (isWanted = false);
-    });
+    };
+    return restarts ? whileVisible(start) : start();
   }, inputs);
   return state;
 }
-
-/** The pages of the lists at the present address, which the browser keeps for its Back. */
-const VISITED = {
-  get: (list) => history.state?.[list],
-  set: (list, page) => page !== (VISITED.get(list) ?? 1) && history.replaceState({ ...history.state, [list]: page }, ""),
-};
 
 /**
  * Read one page of a list at a time, however long the list is. `seconds` is 0 to read each page once.
@@ -137,15 +143,15 @@ export function usePages(readPage, query, seconds, { visited = VISITED, isEmpty 
     if (!found.data) return;
     if (isReturning && next && shown.length < visited.get(list)) return next();
     if (previous && !next && isEmpty(found.data)) previous();
-    visited.set(list, shown.length);
+    if (shown.length !== (visited.get(list) ?? 1)) visited.set(list, shown.length);
     setReturning(false);
   }, [found.data]);
   const data = isReturning ? undefined : found.data;
   return { ...found, data, error: isOld ? null : found.error, page: shown.length, next: data && next, previous: data && previous };
 }
 
-/** Return `run`, which calls an asynchronous function, with the state of the last call. */
-export function useAction() {
+/** Return `run`, which calls an asynchronous function, with the state of the last call. A refusal goes when `inputs` change. */
+export function useAction(inputs = []) {
   const [state, setState] = useState({});
   const isInDoubt = useRef(false); // a repeat may be refused because an attempt with an unknown outcome has succeeded
   const run = (action) => {
@@ -156,5 +162,6 @@ export function useAction() {
     };
     action().then(() => setState({}), failed);
   };
+  useEffect(() => setState((now) => (now.error && !now.error.isUnknown ? {} : now)), inputs);
   return { ...state, run, isInDoubt: isInDoubt.current };
 }

@@ -1,7 +1,7 @@
 // The frame of the dashboard: navigation, the user, the connection to the node, and keyboard shortcuts.
 
 import { Accounts } from "./accounts.js";
-import { DEFAULT_NAMESPACE, linkTo, place } from "./address.js";
+import { DEFAULT_NAMESPACE, linkTo, place, VISITED } from "./address.js";
 import { logOut, overdue, readAccounts, readSession } from "./api.js";
 import { Cluster, dashboardOf, withSample } from "./cluster.js";
 import { duration } from "./format.js";
@@ -92,10 +92,11 @@ function Lost({ state, at, isOverdue }) {
 function NamespaceChoice({ granted, isAdmin, view, namespace }) {
   const all = useRepeated(async () => (isAdmin ? readAccounts("namespace") : []), 5, [isAdmin]).data ?? [];
   const names = [...new Set([namespace, ...granted, ...all.map(({ name }) => name)])].sort();
+  const choose = ({ target }) => (location.hash = linkTo(view, view === "accounts" ? place().item : undefined, target.value, place().filters));
   return (
     names.some((name) => name !== DEFAULT_NAMESPACE) &&
     html`
-      <select aria-label="Namespace" title="Namespace" value=${namespace} onChange=${({ target }) => (location.hash = linkTo(view, undefined, target.value))}>
+      <select aria-label="Namespace" title="Namespace" value=${namespace} onChange=${choose}>
         ${names.map((name) => html`<option key=${name}>${name}</option>`)}
       </select>
     `
@@ -160,22 +161,27 @@ function App() {
   const isOld = Boolean(error) || isOverdue;
   if (state && samples.current.at(-1)?.at !== at) samples.current = withSample(samples.current, state, at);
   useEffect(() => {
+    const show = () => (VISITED.set("isShown", true), setPlace(place()));
     const moved = async ({ oldURL, newURL }) => {
       if (hasDraft()) {
-        history.replaceState(null, "", oldURL); // requests take their namespace from the address
-        if (await mayDiscard()) history.replaceState(null, "", newURL);
+        history.replaceState(history.state, "", oldURL); // requests take their namespace from the address
+        const leaves = await mayDiscard();
+        if (leaves || VISITED.get("isShown")) history.replaceState(history.state, "", newURL);
+        if (!leaves && VISITED.get("isShown")) history.pushState(null, "", oldURL); // the next Back has the same target
       }
-      setPlace(place());
+      show();
     };
     const pressed = (event) => press(event, () => setHelpOpen(true));
+    show();
     addEventListener("hashchange", moved);
+    addEventListener("filterchange", show);
     addEventListener("keydown", pressed);
     addEventListener("beforeunload", unloading);
   }, []);
   useEffect(() => {
     document.title = [shown?.title, state?.status.node_id ?? "raftkv"].filter(Boolean).join(" – ");
     // An item belongs to its namespace, so its link is refused instead.
-    if (namespace === DEFAULT_NAMESPACE && !item && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0]));
+    if (namespace === DEFAULT_NAMESPACE && !item && granted?.length && !granted.includes(namespace)) location.replace(linkTo(view, undefined, granted[0], place().filters));
   });
   // A view whose `key` has changed keeps nothing that it has read. New grants wait for the end of an edit.
   if (!hasDraft()) grants.current = self?.grants;

@@ -1,9 +1,10 @@
 // What the user may do, so that the page offers nothing that would be refused. The node enforces the rights.
 // A range is `{ key }`, `{ prefix }` or `{ start, end }`, as in the API.
 
+import { place, setFilters } from "./address.js";
 import { rawOf } from "./binary_keys.js";
-import { Text } from "./widgets.js";
-import { html, useState } from "./vendor/preact.js";
+import { Message, Search, Text } from "./widgets.js";
+import { html } from "./vendor/preact.js";
 
 const HIGHEST_BYTES = "\udcff".repeat(4);
 
@@ -40,11 +41,13 @@ export function rightsOf({ grants, cluster }, current) {
       .filter(({ namespace, rights }) => ["*", current].includes(namespace) && rights.includes(right))
       .map(({ namespace, rights, ...range }) => range)
       .reduce((kept, range) => (kept.some((one) => contains(one, range)) ? kept : [...kept.filter((one) => !contains(range, one)), range]), []);
-  return {
-    ranges,
-    has: (right) => cluster.includes(right) || ranges(right).length > 0,
-    allows: (right, range) => ranges(right).some((one) => contains(one, range)),
+  const allows = (right, range) => ranges(right).some((one) => contains(one, range));
+  /** A write that must overwrite nothing reads first, so the node names only the right `read` if both are missing. */
+  const explainWrite = (range) => (error) => {
+    const isMisleading = error.document?.needs?.right === "read" && !allows("write", range);
+    throw isMisleading ? new Error(`You may not write ${rangeText(range)}. You may write: ${ranges("write").map(rangeText).join(", ") || "nothing"}`) : error;
   };
+  return { ranges, allows, explainWrite, has: (right) => cluster.includes(right) || ranges(right).length > 0 };
 }
 
 function rangeText({ key, prefix, start, end }) {
@@ -54,13 +57,22 @@ function rangeText({ key, prefix, start, end }) {
 
 export const Range = ({ range }) => html`<${Text} value=${rangeText(range)} />`;
 
-/** Return one of some ranges, and a control that chooses another one: a request cannot span a gap in the rights. */
-export function useRange(ranges) {
-  const [chosen, choose] = useState(0);
-  const control = html`
-    <select aria-label="Permitted range" value=${chosen} onChange=${({ target }) => choose(target.value)}>
-      ${ranges.map((range, place) => html`<option value=${place}>${rangeText(range)}</option>`)}
+/**
+ * Return the `range` that the address selects, or a `refusal`, and the `controls` that choose one of the permitted ranges
+ * and a prefix: a request cannot span a gap in the rights.
+ */
+export function chosenRange(ranges, noun, label) {
+  const { range: chosen, search: prefix = "" } = place().filters;
+  const permitted = ranges.find((one) => rangeText(one) === chosen) ?? ranges[0];
+  const menu = html`
+    <select aria-label="Permitted range" value=${rangeText(permitted)} onChange=${({ target }) => setFilters({ range: target.value })}>
+      ${ranges.map(rangeText).map((text) => html`<option value=${text}>${text}</option>`)}
     </select>
   `;
-  return [ranges[chosen] ?? ranges[0], ranges[0].prefix !== "" && control];
+  const advice = ranges.some((other) => narrowed(other, prefix)) ? "Choose another range for" : "You may not read";
+  return {
+    range: narrowed(permitted, prefix),
+    controls: html`${permitted.prefix !== "" && menu}<${Search} label=${label} placeholder="Names that start with…" />`,
+    refusal: html`<${Message} kind="warning">${advice} ${noun} that start with <${Text} value=${prefix} /></${Message}>`,
+  };
 }

@@ -1,11 +1,11 @@
 // Changes as they happen, and the watches of clients.
 
-import { linkTo } from "./address.js";
+import { DEFAULT_NAMESPACE } from "./address.js";
 import { readWatches, watch } from "./api.js";
 import { duration, number } from "./format.js";
 import { PAGE_LENGTH, useRepeated, whileVisible } from "./live.js";
-import { narrowed, Range, useRange } from "./rights.js";
-import { Empty, Failure, Message, NotLive, Table, Text } from "./widgets.js";
+import { chosenRange, Range } from "./rights.js";
+import { Empty, Failure, keyLink, NotLive, Table, Text, textOf } from "./widgets.js";
 import { html, useEffect, useRef, useState } from "./vendor/preact.js";
 
 const MAX_EVENTS = 100;
@@ -20,7 +20,7 @@ function entry({ type, kv, at, isLate, next }) {
     <li key=${`${kv.mod_revision} ${kv.key}`}>
       <time title="When this page received it" datetime=${at.toISOString()}>${isLate && "before "}${clock(at)}</time>
       <span class="badge ${type}">${type === "put" ? "set" : "deleted"}</span>
-      <a href=${linkTo("keys", kv.key)}><${Text} value=${kv.key} /></a>
+      ${keyLink(kv.key)}
       <span class="preview">${type === "put" && html`<${Text} value=${(kv.value ?? "binary").slice(0, 80)} />`}</span>
     </li>
   `;
@@ -61,31 +61,16 @@ function ChangeList({ range, isRunning }) {
 
 /** The changes of the keys with a prefix. */
 function Changes({ rights }) {
-  const [permitted, choice] = useRange(rights.ranges("read"));
-  const [prefix, setPrefix] = useState("");
+  const { range, controls, refusal } = chosenRange(rights.ranges("read"), "keys", "Show changes of keys that start with");
   const [isRunning, setRunning] = useState(true);
-  const range = narrowed(permitted, prefix);
-  const isElsewhere = rights.ranges("read").some((other) => narrowed(other, prefix));
   return html`
     <section aria-labelledby="changes">
       <h2 id="changes">Changes</h2>
       <div class="toolbar">
-        ${choice}
-        <input
-          id="search"
-          type="search"
-          placeholder="Keys that start with…"
-          aria-label="Show changes of keys that start with"
-          autocomplete="off"
-          spellcheck=${false}
-          value=${prefix}
-          onInput=${({ target }) => setPrefix(target.value)}
-        />
+        ${controls}
         <button type="button" aria-pressed=${!isRunning} onClick=${() => setRunning(!isRunning)}>${isRunning ? "Pause" : "Continue"}</button>
       </div>
-      ${range
-        ? html`<${ChangeList} key=${JSON.stringify(range)} range=${range} isRunning=${isRunning} />`
-        : html`<${Message} kind="warning">${isElsewhere ? "Choose another range for" : "You may not read"} keys that start with <${Text} value=${prefix} /></${Message}>`}
+      ${range ? html`<${ChangeList} key=${JSON.stringify(range)} range=${range} isRunning=${isRunning} />` : refusal}
     </section>
   `;
 }
@@ -95,6 +80,7 @@ function OpenWatches({ node }) {
   const { data, error } = useRepeated(() => readWatches({ limit: PAGE_LENGTH }), 2, []);
   const columns = [
     ["Keys", (range) => html`<${Range} range=${range} />`],
+    ["Namespace", ({ namespace = DEFAULT_NAMESPACE }) => textOf(namespace)],
     ["Changes", ({ filter }) => ({ put: "only sets", delete: "only deletes" })[filter] ?? "all"],
     ["Revisions behind", ({ revision }) => number(data.revision - revision), "numeric"],
     ["Open for", ({ age }) => duration(age), "numeric"],

@@ -1,6 +1,6 @@
 // Small parts that several views share.
 
-import { linkTo } from "./address.js";
+import { linkTo, place as currentPlace, setFilters } from "./address.js";
 import { byteOf } from "./binary_keys.js";
 import { number } from "./format.js";
 import { html, render, useEffect, useRef } from "./vendor/preact.js";
@@ -39,8 +39,17 @@ export function Path({ name, rights }) {
   return html`<h2 class="key-name">${name ? name.split(/(?<=\/)/).map(linked) : "All keys"}</h2>`;
 }
 
+export const textOf = (value) => html`<${Text} value=${value} />`;
+export const keyLink = (key) => html`<a href=${linkTo("keys", key)}>${textOf(key)}</a>`;
+
+/** The field for the filter `search` of the address. */
+export function Search({ label, placeholder }) {
+  const typed = ({ target }) => setFilters({ search: target.value });
+  return html`<input id="search" type="search" placeholder=${placeholder} aria-label=${label} autocomplete="off" spellcheck=${false} value=${currentPlace().filters.search ?? ""} onInput=${typed} />`;
+}
+
 /** Up to `limit` of `count` keys, each as `show` returns it. */
-export const Names = ({ names, count, limit = 10, show = (name) => html`<${Text} value=${name} />` }) => html`
+export const Names = ({ names, count = names.length, limit = 10, show = textOf }) => html`
   <ul class="names">
     ${names.slice(0, limit).map((name) => html`<li key=${name}>${show(name)}</li>`)}
     ${count > Math.min(limit, names.length) && html`<li class="note">and ${number(count - Math.min(limit, names.length))} more</li>`}
@@ -72,13 +81,13 @@ export const sinceCompaction = (revision) => (revision ? ` It was compacted up t
 export const Empty = ({ title, children }) => html`<div class="empty"><h2>${title}</h2><p>${children}</p></div>`;
 
 /**
- * A table, which becomes a list of cards on a phone.
+ * A table, which becomes a list of cards if its columns lack room.
  *
  * @param columns for each one its title, a function from a row to the cell, and optionally a class.
  * @param keyOf identifies a row, so that the focus stays with it when other rows change.
  */
 export const Table = ({ columns, rows, keyOf }) => html`
-  <table class="cards">
+  <div class="table" style=${{ fontSize: `${14 + 5 * columns.length}rem` }}><table class="cards">
     <thead><tr>${columns.map(([title, , kind]) => html`<th scope="col" class=${kind}>${title}</th>`)}</tr></thead>
     <tbody>
       ${rows.map(
@@ -91,7 +100,7 @@ export const Table = ({ columns, rows, keyOf }) => html`
         `,
       )}
     </tbody>
-  </table>
+  </table></div>
 `;
 
 /** Buttons for the pages of a list; nothing for a list of one page. */
@@ -155,11 +164,14 @@ export function ask(title, text, action, { refusal = "Cancel", other } = {}) {
   });
 }
 
-/** Return whether the page has input that is not saved. A form sets `data-edited` while it differs from its start. */
-export const hasDraft = () => document.querySelector("form[data-edited=true]") !== null;
+/** Return whether the page has input that is not saved, or a new secret. A form sets `data-edited` while it differs from its start. */
+export const hasDraft = (kind = "") => document.querySelector(`${kind}[data-edited=true]`) !== null;
 
-/** Resolves to whether the page may leave its form. */
-export const mayDiscard = async () => !hasDraft() || ask("Discard your changes?", "They have not been saved.", "Discard", { refusal: "Keep editing" });
+/** Resolves to whether the page may leave its form or its secret. */
+export async function mayDiscard() {
+  if (hasDraft("form")) return ask("Discard your changes?", "They have not been saved.", "Discard", { refusal: "Keep editing" });
+  return !hasDraft() || ask("Leave without the new token?", "It cannot be shown again.", "Leave", { refusal: "Stay" });
+}
 
 /** Report the outcome of an action at the lower edge, also to screen readers. It replaces that of the previous one. */
 export function say(text, { stays = false } = {}) {
