@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from raftkv.cli.failures import Failure, refuse_on_windows
+from raftkv.common.own_processes import own_environment
 
 POLL_SECONDS = 0.05
 _QUIET_SECONDS = 1.0  # a longer wait for the children of a program is reported
@@ -120,6 +121,7 @@ def run_while(
             ["/bin/sh", "-c", _GUARD, "sh", sys.executable, "-P", "-m", __name__, marker, str(session)],
             stdin=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
+            env=own_environment(),
             bufsize=0,
             start_new_session=True,
         ) as guard,

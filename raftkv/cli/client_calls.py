@@ -24,7 +24,13 @@ from typing import TYPE_CHECKING, Any, Concatenate
 import click
 
 from raftkv.cli.argument_parsing import Duration
-from raftkv.cli.connection_settings import ConnectionSettings, connection_options, stored_token, take_settings
+from raftkv.cli.connection_settings import (
+    ConnectionSettings,
+    connection_options,
+    linked_control_socket,
+    stored_token,
+    take_settings,
+)
 from raftkv.cli.failures import Failure
 from raftkv.cli.printing import json_line, print_table
 from raftkv.common.node_urls import (
@@ -350,7 +356,7 @@ def take_calls(options: dict[str, Any], *, is_patient: bool = False, sends_passw
     if name := _chosen_source(options.pop("discover", None), has_addresses=bool(urls)):
         source, urls = _discover(name, settings, has_secret=has_secret, patience_seconds=timeout if is_patient else 0)
     return ClusterCalls(
-        urls,
+        urls or ([] if sends_password else linked_control_socket(settings)),
         settings,
         timeout_seconds=timeout,
         patience_seconds=timeout if is_patient else PATIENCE_SECONDS,

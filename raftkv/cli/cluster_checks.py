@@ -119,6 +119,7 @@ def check_cluster(cluster: Mapping[str, Any], statuses: Mapping[str, Mapping[str
         yield ok("leader", f"{cluster['leader']} leads in term {cluster['term']}")
     yield from _surplus(cluster, answers)
     yield _versions(answers)
+    yield from _programs(answers)
     yield from _ports(answers, silent)
     yield from _access(answers)
     yield from _alarms(answers)
@@ -306,6 +307,29 @@ def _versions(answers: Statuses) -> Finding:
         found = ", ".join(f"{name} runs {version}" for name, version in versions.items())
         return warning("versions", found, "finish the upgrade, one node at a time")
     return ok("versions", f"all nodes run {next(iter(versions.values()), 'nothing')}")
+
+
+def programs_of(statuses: Mapping[str, Mapping[str, Any] | None]) -> list[str]:
+    """Return a text for each program, with its nodes; none if no node reports one, as in an open cluster."""
+    nodes: dict[str, list[str]] = {}
+    unknown = "not reported"  # by 0.13.0
+    for name, status in statuses.items():
+        if status and (found := (status.get("machine") or {}).get("program")):
+            bundle = f"bundle {found['bundle']}" if found["bundle"] else "no bundle"
+            nodes.setdefault(f"{bundle}, Python {found['python']}, OpenSSL {found['openssl']}", []).append(name)
+        elif status:
+            nodes.setdefault(unknown, []).append(name)
+    return [f"{_and(names)}: {text}" for text, names in nodes.items()] if nodes.keys() - {unknown} else []
+
+
+def _programs(answers: Statuses) -> Iterator[Finding]:
+    """Bundles for two architectures have different ids, so only other versions are a warning."""
+    found = filter(None, ((status.get("machine") or {}).get("program") for status in answers.values()))
+    if len({(each["python"], each["openssl"]) for each in found}) > 1:
+        advice = "the nodes with the older versions may lack repairs; give all nodes the newest program"
+        yield warning("programs", "; ".join(programs_of(answers)), advice)
+    elif texts := programs_of(answers):
+        yield ok("programs", "; ".join(texts))
 
 
 def _ports(answers: Statuses, silent: Sequence[str]) -> Iterator[Finding]:

@@ -29,6 +29,7 @@ from raftkv.cli.first_node import NoNodeAnswers, connect
 from raftkv.cli.local_configs import local_configs, with_tls
 from raftkv.cli.printing import json_line
 from raftkv.common.node_urls import DEFAULT_ADDRESSES
+from raftkv.common.own_processes import own_environment
 from raftkv.config import NodeConfig, load_config
 from raftkv.errors import ConfigurationError, StorageError
 from raftkv.offline.local_founding import ensure_one_cluster, peers_advice
@@ -273,6 +274,7 @@ class LocalNode:
             stdin=subprocess.DEVNULL,
             stdout=subprocess.DEVNULL,
             stderr=self._errors,
+            env=own_environment(),
             # Ctrl-C signals the whole foreground group. In its own session, the node is only stopped by us.
             start_new_session=True,
         )

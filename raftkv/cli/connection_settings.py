@@ -5,6 +5,7 @@ A token is never an argument, since other users of the machine can read those.
 
 import os
 import re
+import sys
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -24,6 +25,7 @@ TOKEN_VARIABLE = "RAFTKV_TOKEN"
 
 _PUBLIC_FILE = InputFile(exists=True, dir_okay=False)
 _UNRESERVED = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_~"
+_LINK = "/usr/local/bin/raftkv"  # pip may install a script there
 _DESCRIPTORS = ("/dev/stdin", "/dev/fd/", "/proc/")
 
 
@@ -148,6 +150,17 @@ def take_settings(options: dict[str, Any]) -> ConnectionSettings:
     # A pipe can be read only once, and a child process has other descriptors.
     is_lasting = token_file and os.path.isfile(token_file) and not token_file.startswith(_DESCRIPTORS)
     return ConnectionSettings(ca, cert, key, token, namespace, os.path.abspath(token_file) if is_lasting else None)
+
+
+def linked_control_socket(settings: ConnectionSettings) -> list[str]:
+    """Return the default address of the link that ``raftkv deploy`` creates on a machine; none for other commands.
+
+    A user with credentials must not get the socket's rights in place of their own, so there is none then either.
+    """
+    is_linked = sys.argv[0] == _LINK and os.path.islink(_LINK) and os.readlink(_LINK) == "/opt/raftkv/bin/raftkv"
+    if is_linked and not (settings.token or settings.has_tls or _read_logins()):
+        return ["unix:/var/lib/raftkv/control.sock"]
+    return []
 
 
 def stored_token(urls: Sequence[str]) -> str | None:

@@ -12,7 +12,7 @@ import click
 
 from raftkv.cli.argument_parsing import check_text
 from raftkv.cli.client_calls import ClusterCalls, cluster_command
-from raftkv.cli.cluster_checks import TOLERANCE_CHECK
+from raftkv.cli.cluster_checks import TOLERANCE_CHECK, programs_of
 from raftkv.cli.given_nodes import compare_given_nodes
 from raftkv.cli.member_statuses import NodeStatus, member_statuses
 from raftkv.cli.printing import counted, print_table
@@ -47,6 +47,8 @@ def status(calls: ClusterCalls) -> None:
         click.echo(f"cluster {cluster.cluster_id}: {leader}")
         if nodes:  # empty while the node waits for others to found a cluster
             _print_nodes(cluster, nodes, tolerance.voters)
+        for text in programs_of(nodes):
+            click.echo(text)
     if cluster.leader is None or any(each.check == "histories" for each in problems):
         raise SystemExit(1)
 

@@ -1,8 +1,13 @@
 """Figures about the machine of a node, which ``GET /v1/status`` reports and ``raftkv doctor`` judges."""
 
 import os
+import platform
+import re
+import ssl
+import sys
 import time
 from collections.abc import Callable
+from pathlib import Path
 from typing import Any, Final
 
 _OPEN_FILES: Final = "/proc/self/fd"
@@ -22,6 +27,13 @@ class MachineFigures:
         self._data_dir = data_dir
         self._max_open_files = max_open_files
         self._log_write_seconds = log_write_seconds
+        description = Path(sys.prefix, "bundle.txt")
+        bundle = description.exists() and re.match(r"id=(\w+)", description.read_text(errors="replace"))
+        self._program = {
+            "bundle": bundle[1] if bundle else None,
+            "python": platform.python_version(),
+            "openssl": ssl.OPENSSL_VERSION.split()[1],
+        }
 
     def __call__(self) -> dict[str, Any]:
         disk = os.statvfs(self._data_dir)
@@ -33,6 +45,7 @@ class MachineFigures:
             "max_open_files": self._max_open_files(),
             "free_bytes": disk.f_bavail * disk.f_frsize,
             "disk_bytes": disk.f_blocks * disk.f_frsize,
+            "program": self._program,
         }
 
 

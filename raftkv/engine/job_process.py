@@ -24,6 +24,7 @@ from typing import IO, Any, Final
 
 import msgpack
 
+from raftkv.common.own_processes import own_environment
 from raftkv.engine.commit_files import (
     EngineCommit,
     check_table,
@@ -91,7 +92,7 @@ def run_in_child[T](module: str, root: str, job: partial[T], is_cancelled: Calla
             # Before twistd has changed the user for good, only the effective one is the node's.
             user=os.geteuid() if os.geteuid() != os.getuid() else None,
             group=os.getegid() if os.getegid() != os.getgid() else None,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+            env={**own_environment(), "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
         )
     except OSError as error:
         raise SnapshotFailed(f"the process of the engine cannot start: {error}") from error

@@ -464,6 +464,9 @@ class Replica(Service):
 
     def status(self) -> dict[str, Any]:
         raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()
+        machine = self._parts.machine()
+        if store.accounts.is_open:  # clients without a login must not learn which repairs the node lacks
+            machine = {name: value for name, value in machine.items() if name != "program"}
         alarms = [name for part in self._parts.with_alarms for name in part.alarms()]
         return {
             "node_id": raft.node_id,
@@ -495,7 +498,7 @@ class Replica(Service):
             **({"discovery_voters": size} if (size := self._config.stated_voters) else {}),
             "slow_requests": self._parts.slow_requests.listed(),
             **({"pauses": pauses} if (pauses := self._parts.pauses.listed()) else {}),
-            "machine": self._parts.machine(),
+            "machine": machine,
             **({} if self.archiver is None else {"archived_index": self.archiver.position or 0}),
         }
 

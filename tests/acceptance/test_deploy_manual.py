@@ -54,7 +54,7 @@ class ManualTests(DeployedClusterTestCase):
         self.await_query("count(raftkv_ready == 1) == 3 and max(raftkv_last_backup_timestamp_seconds) > 0")
         first_use, on_a_node = commands("Use the cluster")
         self.assertRegex(self.shell(*first_use), r"revision \d+$")
-        self.assertIn("can lose a node: yes", self.on(HOSTS[0], "shopt -s expand_aliases", *on_a_node))
+        self.assertIn("can lose a node: yes", self.on(HOSTS[0], *on_a_node))
         anonymous = "curl -sS --cacert raftkv-cluster/ca.crt https://node1.example:8080/v1/kv/greeting"
         self.assertIn("unauthenticated", self.shell(anonymous))
         for host in HOSTS[:3]:
@@ -136,7 +136,7 @@ class ManualTests(DeployedClusterTestCase):
         revoked = "curl -sS --fail --cacert retired/ca.crt --cert retired/tls.crt --key retired/tls.key"
         self.shell(f"! {revoked} https://node2.example:8080/health/live")
         self.on(HOSTS[0], *commands("Remove raftkv")[0])
-        self.assertEqual(self.on(HOSTS[0], "find /etc /opt /var -name '*raftkv*' ! -name 'stamp-*'"), "")
+        self.assertEqual(self.on(HOSTS[0], "find /etc /opt /var /usr/local -name '*raftkv*' ! -name 'stamp-*'"), "")
 
     def renew(self) -> None:
         before = self.processes()
@@ -185,7 +185,11 @@ class ManualTests(DeployedClusterTestCase):
             token, "cp raftkv-cluster/ca.crt .", 'unset "${!RAFTKV_@}"', pull, "cp backups/*.snapshot backup.snapshot"
         )
         self.shell("raftkv set k mistake")
-        (restore,), _ = commands("Restore")
+        (restore,), (fetch,), _ = commands("Restore")
+        self.on(HOSTS[1], "systemctl start raftkv-backup")
+        self.shell(
+            "mkdir own", "cd own", fetch, "raftkv snapshot status backup.snapshot --key-file ../raftkv-cluster/*.keys"
+        )
         self.shell(restore, given="n\n", status=1)
         self.assertEqual(self.shell("raftkv get k"), "mistake")
         self.shell(restore, given="y\n")
@@ -207,7 +211,7 @@ class ManualTests(DeployedClusterTestCase):
 
     def restore_elsewhere(self) -> None:
         """The old cluster stops, and the application's token and CA stay valid."""
-        (restore,), (new_hosts,) = commands("Restore")
+        (restore,), _, (new_hosts,) = commands("Restore")
         saved = self.back_up()
         self.boot(*HOSTS[4:7])
         self.destroy(HOSTS[1])

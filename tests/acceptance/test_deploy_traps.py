@@ -338,6 +338,26 @@ class FailureTests(TrapTestCase):
         self.assertEqual(self.on(A, "ls /opt/raftkv-programs"), bundle().id)
         self.assertIn("No machine needs a change", self.shell("raftkv deploy"))
 
+    def test_damaged_programs(self) -> None:
+        """Their machines are skipped. The bundle repairs a running node, and a stopped one whose Python is broken."""
+        self.set_up(A, B, C)
+        self.on(A, "rm /opt/raftkv/lib/*/site-packages/twisted/internet/tcp.py")
+        self.on(B, "echo 'raise SystemExit' >> /opt/raftkv/lib/python3.??/json/decoder.py")
+        output = self.assert_refused("twisted/internet/tcp.py")
+        self.assertIn("json/decoder.py; to repair it", output)
+        self.on(B, "systemctl stop raftkv")
+        before = self.processes([C])
+        self.shell(f"raftkv deploy {self.new}")
+        self.assertEqual(self.processes([C]), before)
+        for host in (A, B):
+            self.on(host, "cd /opt/raftkv", "sha256sum --check --quiet SHA256SUMS")
+            self.assertEqual(self.on(host, "ls /opt/raftkv-programs"), f"{bundle().id}-2")
+        self.assertIn("No machine needs a change", self.shell("raftkv deploy"))
+        self.assertIn(f"{A}, {B} and {C}: bundle {bundle().id}, Python", self.shell(f"ssh {A} sudo raftkv status"))
+        self.assertIn("use its user or root", self.shell(f"ssh {A} raftkv status", status=1))
+        self.assert_one_cluster()
+        self.assertEqual(self.failed_calls, [])
+
     def test_failed_changes(self) -> None:
         """A program or a setting with which the first node fails is undone there, and reaches no other node."""
         self.set_up(A, B, C)
@@ -402,6 +422,7 @@ class MachineTests(TrapTestCase):
         squashed = f'[ "$(/bin/pwd)" = / ] || exec setpriv --bounding-set={without} /usr/bin/find "$@"'
         self.on(A, f"printf '#!/bin/sh\\n%s\\nexec /usr/bin/find \"$@\"\\n' '{squashed}' > /usr/local/bin/find")
         self.on(A, "chmod +x /usr/local/bin/find", "chmod 700 /home/ops")
+        self.on(A, "mount --bind -o ro /usr/local /usr/local")
         self.assertIn("Permission denied", self.shell(f"ssh {A} sudo find /srv", status=1))
         self.add_program("bastion", "sleep 12; exec ssh -oProxyCommand=none -oRemoteCommand=none -W localhost:22 $1")
         with (self.home / "ssh_config").open("a") as config:

@@ -218,7 +218,8 @@ class PublicationTests(FunctionalTestCase):
         """Both bundles are built from the wheel of the source archive, and have the ids of a clone's."""
         self.step("build")
         self.assertIn(f"the bundle of {__version__} works", self.step("bundles"))
-        built = {each.name for each in self.source.glob("dist/bundles/*")}
+        check = ["sha256sum", "--check", "SHA256SUMS"]
+        built = set(subprocess.check_output(check, cwd=self.source / "dist/bundles", text=True).split(": OK\n")[:-1])
         self.assertEqual(built, {bundle(architecture=each).path.name for each in ARCHITECTURES})
 
     def test_image(self) -> None:

@@ -55,6 +55,33 @@ class RunningTests(BundleTestCase):
         cluster.send_signal(signal.SIGTERM)
         self.assertEqual(cluster.wait(90), 0, log.read_text())
 
+    def test_variables_of_the_caller(self) -> None:
+        """A command under a lock gets them all. Those for Python reach neither a node, its worker, nor the command."""
+        (self.folder / "vendor/raftkv").mkdir(parents=True)
+        (self.folder / "vendor/raftkv/__init__.py").write_text("raise SystemExit('the wrong package')")
+        variables = ("spring.profiles.active=prod", "root=/srv", f"PYTHONPATH={self.folder}/vendor", "PYTHONHOME=/none")
+        node = self.make_node(engine="rocksdb", httpWorkers=1)
+        self.start(node, *variables, self.root / "bin/twistd")
+        self.libraries_of_worker(node)
+        raftkv = (*self.bare(*variables), self.root / "bin/raftkv")
+        given = self.output(*raftkv, "lock", "-a", node.url, "nightly", "--", "env").splitlines()
+        self.assertLessEqual(set(variables), set(given))
+        self.output(*raftkv, "bench", "-a", node.url, "--requests=10")
+
+    def test_program_in_the_status(self) -> None:
+        """``status`` and ``doctor`` show it once clients need a login."""
+        node = self.make_node()
+        self.start(node, self.root / "bin/twistd")
+        self.assertNotIn("program", node.status()["machine"])
+        socket = next(self.folder.rglob("control.sock")).relative_to(self.folder)
+        raftkv = (*self.bare(f"RAFTKV_ADDRESSES=unix:{socket}"), self.root / "bin/raftkv")
+        self.output(*raftkv, "user", "add", "alice", "--role=admin", "--no-password")
+        self.output(*raftkv, "token", "add", "alice")
+        self.output(*raftkv, "auth", "close", "--plaintext")
+        shown = rf"{node.name}: bundle {bundle().id}, Python 3\.\d+\.\d+, OpenSSL \d\.\d"
+        self.assertRegex(self.output(*raftkv, "status"), shown)
+        self.assertRegex(self.output("sh", "-c", '"$@" || true', "sh", *raftkv, "doctor"), shown)
+
     def test_only_glibc(self) -> None:
         """Each compiled module loads, and takes nothing but glibc from the system; not even libstdc++."""
         libraries = self.output(*self.bare(), self.root / "bin/python", "-P", "-c", LOAD_ALL).splitlines()
@@ -91,6 +118,11 @@ class ContentTests(BundleTestCase):
         scratch = re.compile(re.escape(tempfile.gettempdir().encode()) + rb"/raftkv-(wheel-)?\w{8}/")
         self.assertEqual([name for name, data in files.items() if scratch.search(data)], [])
         self.assertEqual([name for name in files if name.endswith((".pyc", ".dist-info/WHEEL"))], [])
+
+        private_key = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY-----\s+[\w+/]{40}")
+        self.assertEqual([name for name, data in files.items() if private_key.search(data)], [])
+        for name in (b"RocksDB", b"Snappy", b"LZ4"):
+            self.assertIn(b"======== " + name, files["licenses/rocksdict-notices.txt"])
 
         notice = files["licenses/README.txt"].decode()
         pins = {line.split()[0] for line in (ROOT / "constraints.txt").read_text().splitlines()}

@@ -80,7 +80,7 @@ class LayeringTests(SynchronousTestCase):
         "interfaces": {"errors", "raft"},
         "persistence": {"common", "errors", "config", "raft", "interfaces"},
         "snapshot": {"errors", "raft", "interfaces", "persistence"},
-        "engine": {"errors", "raft", "kvstore", "interfaces", "persistence", "snapshot"},
+        "engine": {"common", "errors", "raft", "kvstore", "interfaces", "persistence", "snapshot"},
         "access": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces"},
         "protocols": {"errors", "monitoring", "config", "transport", "raft", "kvstore", "interfaces", "access"},
         "etcd": {"common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces", "access"},
@@ -95,7 +95,7 @@ class LayeringTests(SynchronousTestCase):
             *("persistence", "snapshot", "engine", "access", "protocols", "etcd", "web", "membership", "offline"),
         },
         "daemon": {
-            *("errors", "monitoring", "config", "transport", "kvstore", "interfaces"),
+            *("common", "errors", "monitoring", "config", "transport", "kvstore", "interfaces"),
             *("persistence", "engine", "access", "protocols", "web", "membership", "server"),
         },
         "client": {"common", "errors", "monitoring", "transport", "kvstore", "access", "protocols"},

@@ -23,6 +23,7 @@ from typing import Any, Final, Protocol
 
 from raftkv.cli.bench.load import TOKEN_VARIABLE, Load
 from raftkv.cli.bench.measurements import Measurements
+from raftkv.common.own_processes import own_environment
 
 #: Seconds between two reports: short enough that each report takes some ten microseconds and not a millisecond.
 REPORT_SECONDS: Final = 0.1
@@ -262,5 +263,5 @@ class GeneratorProcess:
 def _environment() -> dict[str, str]:
     """Return our environment, with a path on which the child imports this copy of the package."""
     root = str(Path(__file__).resolve().parents[3])
-    known = os.environ.get("PYTHONPATH")
-    return {**os.environ, "PYTHONPATH": f"{root}{os.pathsep}{known}" if known else root}
+    known = own_environment().get("PYTHONPATH")
+    return {**own_environment(), "PYTHONPATH": f"{root}{os.pathsep}{known}" if known else root}

@@ -9,10 +9,13 @@ A bundle is a ``.tar.gz`` without a top folder. It runs wherever it is unpacked,
 ``bundle.txt``
     The first member, so ``tar -xzOf FILE --occurrence=1 bundle.txt`` prints it at once. Its lines are ``NAME=VALUE``,
     without spaces or quotes: ``id`` (16 hexadecimal digits of a hash of all other members), ``version`` (raftkv's),
-    ``architecture`` (as ``uname -m`` prints it), ``glibc`` (the oldest that works, such as ``2.28``) and
-    ``unpacked_kib`` (the space on a disk; bytecode needs a third more). ``gzip -t FILE`` detects damage.
+    ``architecture`` (as ``uname -m`` prints it), ``glibc`` (the oldest that works, such as ``2.28``),
+    ``unpacked_kib`` (the space on a disk; bytecode needs a third more) and ``hashes``, which names the next file.
+    ``gzip -t FILE`` detects damage.
+``SHA256SUMS``
+    The hashes of all other regular files, for ``sha256sum --check``. A bundle that 0.13.0 has built has none.
 ``bin/raftkv``, ``bin/twistd``, ``bin/twist``
-    Scripts for ``sh``. They resolve links first, so a process keeps its files if ``/opt/raftkv`` is switched.
+    Scripts for bash. They resolve links first, so a process keeps its files if ``/opt/raftkv`` is switched.
 ``bin/python``, ``lib/python3.N/site-packages``
     A Python without pip, which ignores the user's own packages.
 ``ssl``

@@ -31,14 +31,16 @@ _PROGRAMS: Final = {
     "twistd": "from twisted.scripts.twistd import run; run()",
     "twist": "from twisted.application.twist._twist import Twist; Twist.main()",
 }
+# dash would drop variables such as "a.b" of a command under "raftkv lock". With -p, bash runs no $BASH_ENV. With -E,
+# Python ignores the PYTHONPATH and PYTHONHOME that are meant for that command.
 _LAUNCHER: Final = """\
-#!/bin/sh
-root=$(readlink -f "$0") && root=${{root%/bin/*}}
+#!/bin/bash -p
+raftkv_root=$(readlink -f "$0") && raftkv_root=${{raftkv_root%/bin/*}}
 if [ ! -e /opt/raftkv/ssl ]; then # OpenSSL looks for the CAs there
-    [ ! -e "$root/ssl/certs" ] || export SSL_CERT_DIR="${{SSL_CERT_DIR-$root/ssl/certs}}"
-    [ ! -e "$root/ssl/cert.pem" ] || export SSL_CERT_FILE="${{SSL_CERT_FILE-$root/ssl/cert.pem}}"
+    [ ! -e "$raftkv_root/ssl/certs" ] || export SSL_CERT_DIR="${{SSL_CERT_DIR-$raftkv_root/ssl/certs}}"
+    [ ! -e "$raftkv_root/ssl/cert.pem" ] || export SSL_CERT_FILE="${{SSL_CERT_FILE-$raftkv_root/ssl/cert.pem}}"
 fi
-exec "$root/bin/python" -P -c 'import sys; del sys.argv[0]; {}' "$0" "$@"
+exec "$raftkv_root/bin/python" -EP -c 'import sys; del sys.argv[0]; {}' "$0" "$@"
 """
 #: Files that a node does not use, or that have paths or versions of the build.
 _REMOVED: Final = """
@@ -48,6 +50,8 @@ _REMOVED: Final = """
     lib/*/turtledemo lib/*/lib-dynload/_curses* lib/*/lib-dynload/_tkinter* lib/*/lib-dynload/_uuid*
     lib/*/lib-dynload/readline* lib/*/site-packages/bin lib/*/site-packages/conda-site.pth
     lib/**/*.dist-info/RECORD lib/**/*.dist-info/WHEEL lib/**/*.dist-info/direct_url.json
+    lib/*/site-packages/**/test lib/*/site-packages/**/tests lib/*/site-packages/**/_test lib/*/test
+    lib/*/lib-dynload/_*test* lib/*/lib-dynload/xx* lib/*/site-packages/zstandard/*cffi*
 """
 _NOTICE: Final = """\
 Each folder with a version belongs to a package of conda-forge. It has the licence, and in "recipe" the address of the
@@ -56,7 +60,8 @@ in "gcc". SQLite is in the public domain.
 
 The packages below come unchanged from wheels. Each has its licences in {site}/NAME-VERSION.dist-info.
 Its source has the same name and version on the Python Package Index; that of raftkv is in this bundle. Some have other
-libraries compiled in, whose notices come with their source, such as RocksDB in rocksdict and OpenSSL in cryptography.
+libraries compiled in. rocksdict-notices.txt has the notices of RocksDB, Snappy and LZ4. Those of others, such as
+OpenSSL in cryptography, come with the package's source.
 
 """
 
@@ -128,6 +133,7 @@ def _finish(root: Path, site: Path) -> None:
     (root / "pyvenv.cfg").write_text("include-system-site-packages = false\n")  # which also excludes the user's
     for name, code in _PROGRAMS.items():
         (root / "bin" / name).write_text(_LAUNCHER.format(code))
+    (_HERE / "rocksdict-notices.txt").copy_into(root / "licenses")
     packages = sorted(f"{each.name} {each.version}\n" for each in distributions(path=[str(site)]))
     (root / "licenses/README.txt").write_text("".join([_NOTICE.format(site=site.relative_to(root)), *packages]))
 

@@ -18,6 +18,7 @@ from raftkv.common.private_files import private_file
 ARCHITECTURES: Final = ("x86_64", "aarch64")  #: as ``uname -m`` prints them
 GLIBC: Final = "2.28"
 _DESCRIPTION: Final = "bundle.txt"
+_HASHES: Final = "SHA256SUMS"
 _FIELDS: Final = re.compile(
     r"id=([0-9a-f]{16})\nversion=([\w.+!]+)\narchitecture=(\w+)\nglibc=(\d+\.\d+)\nunpacked_kib=(\d+)\n", re.ASCII
 )
@@ -51,15 +52,23 @@ def read_bundle(path: Path) -> Bundle:
 
 
 def pack(root: Path, version: str, architecture: str, folder: Path) -> Bundle:
-    """Write the files below ``root`` as a bundle in ``folder``, without their times, owners, modes and order."""
-    members = [_member(root, name) for name in sorted(each.relative_to(root).as_posix() for each in root.rglob("*"))]
+    """Write the files below ``root`` as a bundle in ``folder``, without their times, owners, modes and order.
+
+    It first adds the list of their hashes to ``root``.
+    """
+    names = {each.relative_to(root).as_posix() for each in root.rglob("*")} - {_HASHES}
+    files = sorted(name for name in names if (root / name).is_file(follow_symlinks=False))
+    lines = (f"{hashlib.sha256((root / name).read_bytes()).hexdigest()}  {name}\n" for name in files)
+    (root / _HASHES).write_text("".join(lines))
+    members = [_member(root, name) for name in sorted({*names, _HASHES})]
     digest = hashlib.sha256()
     for each in members:
         digest.update(repr((each.name, each.type, each.mode, each.linkname, each.size)).encode())
         digest.update((root / each.name).read_bytes() if each.isfile() else b"")
     id_ = digest.hexdigest()[:16]
     size = sum(each.size // 4096 + 1 for each in members) * 4
-    text = f"id={id_}\nversion={version}\narchitecture={architecture}\nglibc={GLIBC}\nunpacked_kib={size}\n".encode()
+    fields = {"id": id_, "version": version, "architecture": architecture, "glibc": GLIBC, "unpacked_kib": size}
+    text = "".join(f"{name}={value}\n" for name, value in {**fields, "hashes": _HASHES}.items()).encode()
     description = tarfile.TarInfo(_DESCRIPTION)
     description.size = len(text)
     path = folder / f"raftkv-{version}-{architecture}-{id_}.tar.gz"

@@ -4,11 +4,14 @@ import asyncio
 import json
 import re
 import shutil
+from collections.abc import Coroutine
+from contextlib import suppress
 from pathlib import Path
-from typing import Final, Literal
+from typing import Any, Final, Literal
 
 from rattler import BuildString, Channel, PackageRecord, RepoDataRecord, Subdir, install
 from rattler.exceptions import InstallerError, InvalidChannelError
+from rattler.networking import AuthenticationMiddleware, Client
 
 from raftkv.cli.failures import Failure
 
@@ -17,6 +20,7 @@ SUBDIRS: Final[dict[str, Literal["linux-64", "linux-aarch64"]]] = {"x86_64": "li
 # OpenSSL looks for its configuration and the CAs below this path, so only root may be able to create it. With /etc, it
 # would read the system's configuration, which can be invalid for this OpenSSL.
 _PREFIX: Final = "/opt/raftkv"
+_SILENCE_SECONDS: Final = 60.0
 
 
 def install_python(root: Path, downloads: Path, pins: str, architecture: str, mirror: str | None) -> None:
@@ -29,9 +33,13 @@ def install_python(root: Path, downloads: Path, pins: str, architecture: str, mi
         address = Channel(mirror or CHANNEL).base_url.rstrip("/")
         records = [_record(address, file, sha256) for file, sha256 in rows]
         subdir = Subdir(SUBDIRS[architecture])
-        asyncio.run(install(records, root, downloads, platform=subdir, alternative_target_prefix=_PREFIX))
-    except (InstallerError, InvalidChannelError) as error:
+        client = Client([AuthenticationMiddleware()])  # which reads .netrc
+        work = install(records, root, downloads, platform=subdir, client=client, alternative_target_prefix=_PREFIX)
+        asyncio.run(_while_growing(work, root, downloads))
+    except (InstallerError, InvalidChannelError, TimeoutError) as error:
         advice = f"if {CHANNEL} cannot be reached, name a mirror with --conda-mirror"
+        if mirror:
+            advice = "check the mirror's address, its certificate, and its login in the address or in .netrc"
         reason = re.sub(r"/t/[^/\s]+", "/t/TOKEN", str(error))  # a channel's address may have one
         raise Failure(f"cannot fetch Python: {reason}", "failed", advice=advice) from None
     for path in (root / "conda-meta").glob("*.json"):
@@ -47,6 +55,20 @@ def install_python(root: Path, downloads: Path, pins: str, architecture: str, mi
     shutil.rmtree(root / "ssl/certs")
     (root / "ssl/certs").symlink_to("/etc/ssl/certs")  # Debian's CAs
     (root / "ssl/cert.pem").symlink_to("/etc/pki/tls/cert.pem")  # Red Hat's
+
+
+async def _while_growing(work: Coroutine[Any, Any, None], *folders: Path) -> None:
+    """Wait for some work while it writes to these folders. A limit for a whole download would exclude slow networks."""
+    task, last = asyncio.create_task(work), -1
+    while not (await asyncio.wait([task], timeout=_SILENCE_SECONDS))[0]:
+        size = 0
+        for path in (Path(parent, name) for each in folders for parent, _, names in each.walk() for name in names):
+            with suppress(FileNotFoundError):  # it has just been renamed
+                size += path.lstat().st_size
+        if size == last:
+            raise TimeoutError(f"no data has arrived for {_SILENCE_SECONDS:g} seconds")
+        last = size
+    await task
 
 
 def _record(address: str, file: str, sha256: str) -> RepoDataRecord:

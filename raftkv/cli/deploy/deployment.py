@@ -24,7 +24,7 @@ from raftkv.cli.deploy.cluster_folder import ClusterFolder
 from raftkv.cli.deploy.folder_program import Builder
 from raftkv.cli.deploy.folder_record import node_id_of
 from raftkv.cli.deploy.folder_settings import SETTINGS_FILE, config_text, settings_in
-from raftkv.cli.deploy.machine.installer import ACCOUNTS_ADVICE, Difference, Installer
+from raftkv.cli.deploy.machine.installer import ACCOUNTS_ADVICE, Installer
 from raftkv.cli.deploy.machine.node_service import StoredCluster
 from raftkv.cli.deploy.machine_survey import (
     MEMBER_FILES,
@@ -113,7 +113,8 @@ class Deployment:
         present = {host: each for host, each in self._architectures.items() if host in self._record.hosts}
         if program and present:
             self._folder.program.replace(program, set(present.values()), builder)
-        self.survey(self._architectures)
+        _side_by_side(partial(self._check_program, repairs=bool(program)), present)
+        self.survey([host for host in self._architectures if host not in self.skipped])
         self._folder.require_secrets(present.keys() - {*self.machines, *self.skipped})  # before a build for bare ones
         served = {*self.skipped, *(host for host, each in self.machines.items() if each.has_program)}
         needed = {present[host] for host in present.keys() - served if not self._folder.program.bundle(present[host])}
@@ -132,8 +133,7 @@ class Deployment:
 
         def ask(host: str) -> None:
             try:
-                found = self._remote(host, Installer.survey)()
-                self.machines[host] = Machine(**{**found, "difference": Difference(**found["difference"])})
+                self.machines[host] = Machine(**self._remote(host, Installer.survey)())
             except Failure as error:  # a broken machine must not prevent its retirement, or a restore
                 self.machines.pop(host, None)
                 may_build = host in self._record.hosts and not self._folder.program.bundle(self._architectures[host])
@@ -159,7 +159,7 @@ class Deployment:
     def adopt_settings(self) -> None:
         """Let the folder replace any value that the machines have."""
         for host in self._present():
-            if self.machines[host].difference.settings:
+            if self.machines[host].difference["settings"]:
                 self._folder.adopt_settings(host, self.machines[host].config)
         self.survey(list(self.machines))
 
@@ -233,7 +233,9 @@ class Deployment:
 
     def finish(self) -> None:
         """Note in the folder that all machines have its CAs, if that is so."""
-        if not self.skipped and not any("ca.crt" in self.machines[host].difference.files for host in self._present()):
+        if not self.skipped and not any(
+            "ca.crt" in self.machines[host].difference["files"] for host in self._present()
+        ):
             trusted = read_certificates(self._folder.certificates.authority_path)
             self._record.authorities = [each.subject.rfc4514_string() for each in trusted]
             self._folder.save_record()
@@ -264,7 +266,7 @@ class Deployment:
                 continue
             withheld = ["crl.pem"] if self._record.leaving else []
             names: list[str] = [
-                name for name in MEMBER_FILES if name in machine.difference.files and name not in withheld
+                name for name in MEMBER_FILES if name in machine.difference["files"] and name not in withheld
             ]
             if yaml.safe_load(self._config_for_members(host)) != yaml.safe_load(machine.config):
                 names.append("raft.peers")
@@ -292,14 +294,14 @@ class Deployment:
             needs_restart = machine.needs_restart or host in restarted
             if machine.is_running and (changes or needs_restart):
                 text = _action("restart" if needs_restart else "reload", changes)
-                if machine.difference.unconfirmed and not needs_restart:
+                if machine.difference["unconfirmed"] and not needs_restart:
                     text += "; restart if the node does not use these values yet"
-                if {"httpAddr", "rpcAddr"}.intersection([*machine.difference.settings, *changes]):
+                if {"httpAddr", "rpcAddr"}.intersection([*machine.difference["settings"], *changes]):
                     text += "; CLIENTS NEED THE NEW ADDRESS"
-                if (needs_restart or machine.difference.unconfirmed) and len(self._record.hosts) < TOLERANT_VOTERS:
+                if (needs_restart or machine.difference["unconfirmed"]) and len(self._record.hosts) < TOLERANT_VOTERS:
                     text += "; THE CLUSTER PAUSES"
                 yield Step([host], text, None)
-        if hosts := [host for host in self._holders if "accounts.yaml" in self.machines[host].difference.files]:
+        if hosts := [host for host in self._holders if "accounts.yaml" in self.machines[host].difference["files"]]:
             yield Step(hosts, f"copy accounts.yaml, which {ACCOUNTS_ADVICE}", None)
         yield Step([], "", partial(self._roll_out, restarted))
 
@@ -321,11 +323,17 @@ class Deployment:
     def _checked_hosts(self) -> list[str]:
         """Return the present hosts that answer, unless one of them must not be changed."""
         hosts = self._present()
-        if problems := [f"{host}: {text}" for host in hosts for text in self.machines[host].difference.problems]:
+        if problems := [f"{host}: {text}" for host in hosts for text in self.machines[host].difference["problems"]]:
             if not (path := self._folder.path / SETTINGS_FILE).exists():
                 problems.append(f"To create {path} and the folder's accounts.yaml, run: raftkv init")
             raise Failure("\n".join(problems), "failed")
         return hosts
+
+    def _check_program(self, host: str, *, repairs: bool) -> None:
+        try:
+            self._ssh.check(host, self._folder.files(host)["install.sh"], repairs=repairs)
+        except Failure as error:
+            self._skip_failed(host, error)
 
     def _skip_failed(self, host: str, error: Failure) -> None:
         if not isinstance(error, Unreachable):
@@ -427,7 +435,7 @@ class Deployment:
     def _roll_out(self, restarted: Collection[str]) -> None:
         """Install the folder on each machine that still differs: first those that do not answer, the leader last."""
         self._survey_holders()
-        if not all(self.machines[host].difference.is_other_program for host in self._holders):
+        if not all(self.machines[host].difference["is_other_program"] for host in self._holders):
             self._folder.keep_program()
         remaining = [host for host in self._holders if host in restarted or not self.machines[host].is_equal]
         remaining.sort(key=lambda host: "error" not in self.machines[host].status)

@@ -16,22 +16,13 @@ MEMBER_FILES: Final = ("ca.crt", "tls.crt", "tls.key", "crl.pem")
 
 @dataclass(frozen=True, kw_only=True)
 class Machine:
-    """The result of the installer's ``survey``.
-
-    :ivar edition: of the folder that has installed it; empty for 0.11.0 and for a new machine.
-    :ivar is_foreign: whether it has the certificate of another node or cluster.
-    :ivar program_id: of the program in use; likewise ``version``.
-    :ivar has_program: whether it has the folder's program, in use or not.
-    :ivar is_marked: whether its node has had data, and so does not bootstrap.
-    :ivar status: ``/v1/status`` of its node, or an error; likewise ``cluster``.
-    :ivar config: the text of its ``node.yaml``.
-    :ivar key_copies: copies of ``tls.key`` in the homes of logins.
-    """
+    """A :class:`~raftkv.cli.deploy.machine.installer.Survey`, and what follows from it."""
 
     difference: Difference
     edition: str
     is_foreign: bool
     program_id: str | None
+    is_damaged: bool
     version: str | None
     has_program: bool
     stored: StoredCluster | None
@@ -54,12 +45,14 @@ class Machine:
         """Whether the node runs with the folder's files and program."""
         found = self.difference
         is_up = self.is_running and self.is_enabled and "error" not in self.status
-        return is_up and not (found.files or found.is_other_program or found.is_pending or found.unconfirmed)
+        return is_up and not (
+            found["files"] or found["is_other_program"] or found["is_pending"] or found["unconfirmed"]
+        )
 
     @property
     def needs_restart(self) -> bool:
         """Whether a reload is not enough for the changes."""
-        return self.difference.needs_restart or self.difference.is_other_program or "error" in self.status
+        return self.difference["needs_restart"] or self.difference["is_other_program"] or "error" in self.status
 
     def changes(self, program: str) -> list[str]:
         """Return what differs from the folder, except the certificates, the members and the first accounts.
@@ -68,12 +61,13 @@ class Machine:
         """
         found = self.difference
         present = f"{self.version} ({self.program_id})" if self.program_id else "no program"
+        present = f"damaged {present}" if self.is_damaged else present
         return [
-            *([f"{present} -> {program}"] if found.is_other_program else []),
-            *(f"{key} ({old} -> {new})" for key, (old, new) in found.settings.items()),
-            *found.unconfirmed,
-            *(name for name in found.files if name not in (*MEMBER_FILES, "node.yaml", "accounts.yaml")),
-            *(["a change that is not complete"] if found.is_pending else []),
+            *([f"{present} -> {program}"] if found["is_other_program"] else []),
+            *(f"{key} ({old} -> {new})" for key, (old, new) in found["settings"].items()),
+            *found["unconfirmed"],
+            *(name for name in found["files"] if name not in (*MEMBER_FILES, "node.yaml", "accounts.yaml")),
+            *(["a change that is not complete"] if found["is_pending"] else []),
             *([] if self.is_enabled else ["the start at a boot"]),
             *(["the node does not answer"] if self.is_running and "error" in self.status else []),
         ]

@@ -21,6 +21,7 @@ from raftkv.cli.failures import Failure
 #: Its arguments are the needed space in MiB, and the option of ``install.sh``. A lock shows that a folder is used.
 _SCRIPT: Final = (
     'trap "" HUP PIPE; cd /; echo; '  # a login script may have begun a line, which would be shown with the keys
+    'command -v tar >/dev/null || { echo "tar is missing; install it"; exit 1; }; '
     'for old in /var/tmp/raftkv-deploy.*; do [ -O "$old" ] && flock -n "$old" rm -rf "$old"; done; '
     'free=$(df -m --output=avail /var/tmp | tail -n 1 | tr -d " "); [ "$free" -ge "$1" ] || '
     '{ echo "/var/tmp has $free MiB of free space, and needs $1 MiB; make room there"; exit 1; }; '
@@ -30,7 +31,7 @@ _SCRIPT: Final = (
 )
 #: A login script may print something before it.
 _PROBE: Final = """sh -c 'echo " $(uname -m) $(id -u) $(command -v sudo >/dev/null; echo $?)"'"""
-_OPTIONS: Final = ("RemoteCommand=none", "ControlMaster=auto", "ControlPersist=300")
+_OPTIONS: Final = ("RemoteCommand=none", "ControlMaster=auto", "ControlPersist=300", "ClearAllForwardings=yes")
 _SSH_FAILED: Final = 255
 _MIB: Final = 1 << 20
 _PROGRESS_SECONDS: Final = 2
@@ -83,6 +84,13 @@ class SshMachines:
         # The request comes last, so a folder that has arrived only in part is not used.
         return self._run_script(host, {**files, "request.json": json.dumps(request).encode()}, "--request")
 
+    def check(self, host: str, script: bytes, *, repairs: bool) -> None:
+        """Let ``install.sh`` fail if the program in use differs from its bundle.
+
+        :param repairs: whether it only marks each such program, so that later requests replace it.
+        """
+        self._run_script(host, {"install.sh": script}, "--check-all" if repairs else "--check")
+
     def tidy(self, host: str, script: bytes) -> None:
         """Let ``install.sh`` remove the programs that no request has put to use."""
         self._run_script(host, {"install.sh": script}, "--tidy")
@@ -116,7 +124,7 @@ class SshMachines:
                 elif line:
                     lines.append(line)
                     self._report(host, line)
-        if "result" in answer or (option == "--tidy" and not ssh.returncode):
+        if "result" in answer or (option != "--request" and not ssh.returncode):
             return answer.get("result")
         if ssh.returncode == LACKS_PROGRAM:
             raise NeedsBundle(f"{host} lacks the program", "failed", advice="give it, as in: raftkv deploy ./raftkv")

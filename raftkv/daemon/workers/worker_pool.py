@@ -24,6 +24,7 @@ from twisted.logger import Logger
 from twisted.python.failure import Failure
 from zope.interface import implementer
 
+from raftkv.common.own_processes import own_environment
 from raftkv.config import NodeConfig
 from raftkv.daemon.workers.key_batches import LinkToWorker
 from raftkv.daemon.workers.worker_link import OUTPUT_WINDOW_BYTES
@@ -53,7 +54,7 @@ def spawn_worker(*descriptors: int) -> subprocess.Popen[bytes]:
         stdout=subprocess.DEVNULL,
         pass_fds=descriptors,
         process_group=0,  # a terminal's Ctrl-C is for the node
-        env={**os.environ, "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
+        env={**own_environment(), "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))},
     )
 
 

@@ -235,4 +235,25 @@ MUTANTS = (
         "if True:",
         GIT,
     ),
+    _mutant(
+        "deploy-uses-a-damaged-program",
+        "A damaged program does not count as the folder's.",
+        "machine/programs.py",
+        ".exists() and not _is_damaged(program)",
+        ".exists()",
+        RUNS,
+    ),
+    Mutant(
+        name="linked-command-ignores-credentials",
+        rule="A user with credentials does not get the rights of the control socket.",
+        reference="our design",
+        edits=(
+            Edit(
+                "raftkv/cli/connection_settings.py",
+                "if is_linked and not (settings.token or settings.has_tls or _read_logins()):",
+                "if is_linked:",
+            ),
+        ),
+        hints=("tests.unit.cli.test_linked_command",),
+    ),
 )

@@ -63,6 +63,9 @@ class FakeMachine(System):
         self.said: list[str] = []
         self.data, self.mark = self.path(DATA), self.path("/etc/raftkv/has-data")
         self.link, self.programs = self.path("/opt/raftkv"), self.path("/opt/raftkv-programs")
+        for name in ("/bin", "/usr/local/bin"):
+            self.path(name).mkdir(parents=True)
+        self.path("/bin/bash").touch()
 
     def files(self) -> dict[str, bytes]:
         """Return the installed files, and the name of the program."""
@@ -75,6 +78,8 @@ class FakeMachine(System):
 
     def unpack(self, path: Path) -> None:
         self.received.append(name := read_bundle(path).id)
+        if self.link.resolve().name == name and (self.programs / f"{name}.damaged").exists():
+            name += "-2"
         with tarfile.open(path) as archive:
             archive.extractall(self.programs / name, filter="data")
         (self.programs / f"{name}.unused").touch()
@@ -94,6 +99,8 @@ class FakeMachine(System):
                 return json.dumps(comparison.compare(json.loads(options["input"])))
             case ["raftkv", "snapshot", "restore", *_]:
                 self._store("restored")
+                facts = {"restored_revision": 17, "revision": 1017, "keys": 3, "closed": True, "last_replayed": None}
+                return json.dumps({"cluster_id": "restored", **facts})
             case ["getent", _, _] if not self.has_user:
                 raise InstallError("getent has failed")
             case ["getent", *_]:
@@ -175,11 +182,17 @@ class FakeSsh:
                     f"{host}: {error}", "failed"
                 ) from None
 
+    def check(self, host: str, script: bytes, *, repairs: bool) -> None:
+        """A test writes the mark itself."""
+        if Path(f"{self._machines[host].link.resolve()}.damaged").exists() and not repairs:
+            raise Failure(f"{host}: its program is damaged", "failed")
+
     def tidy(self, host: str, script: bytes) -> None:
         machine = self._machines[host]
         for mark in list(machine.programs.glob("*.unused")):
             if mark.with_suffix("") != machine.link.resolve():
                 shutil.rmtree(mark.with_suffix(""))
+                mark.with_suffix(".damaged").unlink(missing_ok=True)
             mark.unlink()
 
     def may_run_node(self, host: str) -> bool:

@@ -1,5 +1,6 @@
 """A bundle's file, and builds that are refused. ``tests/functional/test_bundle.py`` runs a real bundle."""
 
+import asyncio
 import gzip
 import hashlib
 import io
@@ -65,11 +66,13 @@ class FileTests(BundleTestCase):
         self.assertEqual(
             members,
             [
-                *(("bundle.txt", 0o644, 0, ""), ("bin", 0o755, 0, ""), ("bin/program", 0o755, 0, "")),
+                *(("bundle.txt", 0o644, 0, ""), ("SHA256SUMS", 0o644, 0, "")),
+                *(("bin", 0o755, 0, ""), ("bin/program", 0o755, 0, "")),
                 *(("data", 0o644, 0, ""), ("link", 0o755, 0, "data")),
             ],
         )
-        self.assertEqual(text, f"id={packed.id}\nversion=1.0\narchitecture=aarch64\nglibc=2.28\nunpacked_kib=16\n")
+        fields = "version=1.0\narchitecture=aarch64\nglibc=2.28\nunpacked_kib=20\nhashes=SHA256SUMS\n"
+        self.assertEqual(text, f"id={packed.id}\n{fields}")
         self.assertEqual(os.listdir(packed.path.parent), [f"raftkv-1.0-aarch64-{packed.id}.tar.gz"])
 
     def test_same_content(self) -> None:
@@ -160,10 +163,14 @@ class MirrorTests(BundleTestCase):
             archive.addfile(member, io.BytesIO(index))
         self.sha256 = hashlib.sha256(package.getvalue()).hexdigest()
         self.requests = requests = []
+        ended = threading.Event()
 
         class Handler(BaseHTTPRequestHandler):
             def do_GET(self) -> None:
                 requests.append((self.path, self.headers["Authorization"]))
+                if "/silent/" in self.path:
+                    ended.wait(600)
+                    return
                 self.send_response(200 if "/present/" in self.path else 404)
                 self.send_header("Content-Length", str(len(package.getvalue())))
                 self.end_headers()
@@ -176,6 +183,7 @@ class MirrorTests(BundleTestCase):
         threading.Thread(target=server.serve_forever).start()
         self.addCleanup(server.server_close)
         self.addCleanup(server.shutdown)
+        self.addCleanup(ended.set)
         self.address = f"127.0.0.1:{server.server_port}"
         self.source = self.wheel(f"x86_64 {self.FILE} {'0' * 64}\n")
         others = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
@@ -195,6 +203,34 @@ class MirrorTests(BundleTestCase):
         self.assertEqual(set(self.requests), {(f"/t/secret2/absent/{self.FILE}", "Basic bWU6c2VjcmV0MQ==")})
         self.assertIn("404", error)
         self.assertNotIn("secret", error)
+
+    def test_netrc(self) -> None:
+        """The mirror gets its login from that file, and the advice is about the mirror that is named."""
+        (self.folder / "netrc").write_text("machine 127.0.0.1 login me password secret1\n")
+        os.environ["NETRC"] = str(self.folder / "netrc")
+        error = self.refused(self.source, "--conda-mirror", f"http://{self.address}/absent").stderr
+        self.assertEqual(set(self.requests), {(f"/absent/{self.FILE}", "Basic bWU6c2VjcmV0MQ==")})
+        self.assertIn("check the mirror's address", error)
+
+    def test_silent_mirror(self) -> None:
+        """The build ends."""
+        self.enterContext(mock.patch("raftkv.cli.bundle.python_runtime._SILENCE_SECONDS", 0.2))
+        error = self.refused(self.source, "--conda-mirror", f"http://{self.address}/silent").stderr
+        self.assertIn("no data has arrived", error)
+
+    def test_slow_download(self) -> None:
+        """It may take longer than the limit for silence."""
+        from raftkv.cli.bundle import python_runtime
+
+        self.patch(python_runtime, "_SILENCE_SECONDS", 0)
+
+        async def download() -> None:
+            for size in range(30):
+                (self.folder / "package").write_bytes(bytes(size))
+                await asyncio.sleep(0)
+
+        asyncio.run(python_runtime._while_growing(download(), self.folder))
+        self.assertEqual((self.folder / "package").stat().st_size, 29)
 
     def test_proxy(self) -> None:
         """Downloads go through the proxy of the environment."""

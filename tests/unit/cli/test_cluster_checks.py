@@ -34,6 +34,13 @@ def refusing(*names: str, **more: Any) -> dict[str, Any]:
     return status(unreachable=texts, alarms=["other_history"], **more)
 
 
+def running(bundle: str | None, openssl: str = "3.6.5") -> dict[str, Any]:
+    """Return the status of a node that reports its program."""
+    found = status()
+    found["machine"]["program"] = {"bundle": bundle, "python": "3.14.8", "openssl": openssl}
+    return found
+
+
 class ClusterChecksTests(SynchronousTestCase):
     """What is found, and what an operator can do."""
 
@@ -41,6 +48,15 @@ class ClusterChecksTests(SynchronousTestCase):
         """Return result, message and advice of each check; of several with the same name the last."""
         found = check_cluster(cluster, {"a": status(), "b": status(), **statuses})
         return {each.check: (each.result, each.message, each.advice) for each in found}
+
+    def test_programs(self) -> None:
+        """Each node's program is shown. Another OpenSSL is a warning, and another bundle alone is none."""
+        versions = "Python 3.14.8, OpenSSL 3.6.5"
+        found = self.found(a=running("1f"), b=running("1f"), c=running(None), d=status())["programs"]
+        self.assertEqual(
+            found[:2], ("ok", f"a and b: bundle 1f, {versions}; c: no bundle, {versions}; d: not reported")
+        )
+        self.assertEqual(self.found(a=running("1f"), b=running("2e", "3.6.6"))["programs"][0], "warning")
 
     def test_slow_requests(self) -> None:
         """A slow request is a warning with advice for its cause, also beside a node that reports none."""

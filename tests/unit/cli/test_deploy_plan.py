@@ -1,7 +1,5 @@
 """When ``raftkv deploy`` plans to start a cluster. A stand-in for ssh reports the state of the machines."""
 
-from dataclasses import asdict
-
 from raftkv.cli.deploy.cluster_folder import ClusterFolder, locked
 from raftkv.cli.deploy.deployment import Deployment, NewCluster
 from raftkv.cli.deploy.folder_program import Builder
@@ -17,9 +15,9 @@ def machine(cluster_id: str = "") -> dict:
     """Return the survey of a machine with a stopped node, and perhaps with data."""
     lists = {name: [] for name in ("problems", "files", "unconfirmed")} | {"settings": {}}
     return {
-        "difference": asdict(Difference(**lists, is_other_program=False, needs_restart=False, is_pending=False)),
+        "difference": Difference(**lists, is_other_program=False, needs_restart=False, is_pending=False),
         "stored": {"cluster_id": cluster_id, "history_id": "h", "former_cluster_id": ""} if cluster_id else None,
-        **dict.fromkeys(("is_foreign", "is_marked", "is_removed", "is_running", "is_enabled"), False),
+        **dict.fromkeys(("is_foreign", "is_damaged", "is_marked", "is_removed", "is_running", "is_enabled"), False),
         **dict.fromkeys(("edition", "config"), ""),
         "program_id": "p",
         "version": "1",
@@ -39,6 +37,9 @@ class Machines:
 
     def connect(self, host: str) -> str:
         return "x86_64"
+
+    def check(self, host: str, script: bytes, *, repairs: bool) -> None:
+        pass
 
     def request(self, host: str, files: object, request: object) -> dict:
         if isinstance(found := self._surveys[host], Failure):

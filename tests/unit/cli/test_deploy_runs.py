@@ -66,6 +66,12 @@ class NewClusterTests(MachinesInFoldersTestCase):
         self.deploy("--restore=backup", "--yes")
         self.assertEqual(self.plan(), [])
 
+    def test_report_of_a_restore(self) -> None:
+        """The machine says what it has restored, and the folder gets the id of that cluster."""
+        self.deploy("--restore=backup", "--yes")
+        self.assertIn("restored revision 17; keys: 3. The cluster continues at revision 1017", " ".join(self.a.said))
+        self.assertEqual(json.loads(self.files()["cluster.json"])["cluster_id"], "restored")
+
     def test_plan_of_a_restore(self) -> None:
         """It has the backup's revision and time. Without an answer, the refusal names the option."""
         os.utime(self.home / "backup", (0, 1_800_000_000))
@@ -170,6 +176,30 @@ class ProgramTests(MachinesInFoldersTestCase):
         kept.write_bytes(intact[:-20])
         self.deploy(path)
         self.assertEqual(kept.read_bytes(), intact)
+
+    def test_damaged_program(self) -> None:
+        """Its machine is skipped. The bundle replaces it once the cluster can lose that node. The way back stays."""
+        one, two = self.bundle("1"), self.bundle("2")
+        self.deploy(one.path)
+        self.deploy(two.path)
+        (self.a.programs / f"{two.id}.damaged").touch()
+        self.assert_no_change("a: its program is damaged")
+        self.assertEqual(self.plan(two.path), [f"a: restart: damaged 2 ({two.id}) -> 2 ({two.id})"])
+        self.a.tolerant = False
+        self.assert_no_change("cannot lose a", two.path)
+        self.a.tolerant = True
+        self.deploy(two.path)
+        self.assertEqual(self.starts(), [3, 2, 2])
+        self.assertCountEqual([each.name for each in self.a.programs.iterdir()], [one.id, f"{two.id}-2"])
+        self.assertEqual(self.plan(), [])
+
+    def test_machine_without_bash(self) -> None:
+        """No machine gets a program. A setting needs no bash."""
+        self.deploy(self.wheel("1"))
+        self.a.path("/bin/bash").unlink()
+        self.assert_no_change("a: /bin/bash is missing", self.wheel("2"))
+        self.set_settings("limits.maxLeases: 500")
+        self.deploy()
 
     def test_missing_bundle(self) -> None:
         """It is built from the wheel when a machine needs it. No other node restarts, even if its id differs."""

@@ -2,6 +2,7 @@
 
 import os
 import shlex
+import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -94,6 +95,39 @@ class UnpackingTests(ScriptTestCase):
         (self.root / "opt/raftkv").symlink_to(self.programs / bundle.id)
         self.assertEqual(self.install(bundle.path).splitlines()[-1], f"{self.programs / bundle.id}/bin/python")
 
+    def test_damaged_program(self) -> None:
+        """The files are named. The bundle is unpacked beside them, even if Python is among them, and then runs."""
+        bundle = self.bundle(python='echo "$0"')
+        (self.root / "opt/raftkv").symlink_to(program := self.programs / bundle.id)
+        self.install(bundle.path)
+        (program / "bin/raftkv").unlink()
+        (program / "bin/python3.14").write_text("#!/bin/sh\n")
+        self.assertIn("is damaged or edited: bin/python3.14 bin/raftkv; to repair it", self.install(status=1))
+        self.assertEqual(self.install(bundle.path).splitlines()[-1], f"{program}-2/bin/python")
+        self.assertEqual((program / "bin/python3.14").read_text(), "#!/bin/sh\n")
+
+    def test_undone_edit(self) -> None:
+        """The program counts as intact again. Its list of hashes must exist, except in a bundle of 0.13.0."""
+        bundle = self.bundle()
+        (self.root / "opt/raftkv").symlink_to(program := self.programs / bundle.id)
+        self.install(bundle.path)
+        aside = (program / "SHA256SUMS").rename(self.root / "aside")
+        self.assertIn("is damaged or edited: SHA256SUMS", self.install("--check", status=1))
+        aside.rename(program / "SHA256SUMS")
+        self.install("--check")
+        self.assertEqual(self.stored(), [bundle.id])
+        (program / "SHA256SUMS").unlink()
+        (program / "bundle.txt").write_text(f"id={bundle.id}\n")
+        self.install("--check")
+
+    def test_missing_gzip(self) -> None:
+        """It is named, and the bundle is not called damaged."""
+        for name in ("sh", "realpath", "dirname", "flock", "grep", "rm", "rmdir", "tar"):
+            (self.root / "bin" / name).symlink_to(shutil.which(name))
+        path, os.environ["PATH"] = self.bundle().path, str(self.root / "bin")
+        self.files["install.sh"] = self.files["install.sh"].replace(b":/usr/sbin:/sbin", b"")
+        self.assert_refused("gzip is missing; install it", path)
+
     def test_wrong_arguments(self) -> None:
         """The error says what to give."""
         self.assert_refused("give the path of its file from 'raftkv bundle'")
@@ -161,6 +195,25 @@ class SshTests(ScriptTestCase):
     def test_remote_command(self) -> None:
         """The user's command for logins does not apply."""
         self.assertIn("-oRemoteCommand=none", self.options("RemoteCommand tmux"))
+
+    def test_forwardings(self) -> None:
+        """The user's are not requested, since an open tunnel may have their ports."""
+        options = [each for each in self.options("LocalForward 9999 a:80") if each.startswith("-o")]
+        command = ["/usr/bin/ssh", "-GT", "-F", self.root / "config", *options, "a"]
+        self.assertNotIn(b"localforward", subprocess.check_output(command))
+
+    def test_damaged_program(self) -> None:
+        """A check fails with the file's name. Before a repair it succeeds, and the machine then asks for the bundle."""
+        bundle, script = self.bundle(), self.files["install.sh"]
+        self.ssh.connect("a")
+        self.ssh.check("a", script, repairs=False)
+        (self.root / "opt/raftkv").symlink_to(program := self.programs / bundle.id)
+        self.ssh.request("a", {bundle.path.name: bundle.path, **self.files}, [])
+        (program / "bin/raftkv").write_text("edited")
+        self.assertIn("bin/raftkv", self.assertRaises(Failure, self.ssh.check, "a", script, repairs=False).message)
+        (self.programs / f"{bundle.id}.damaged").unlink()
+        self.ssh.check("a", script, repairs=True)
+        self.assertRaises(NeedsBundle, self.ssh.request, "a", self.files, [])
 
     def test_sudo(self) -> None:
         """root needs none. Another login is not asked for a password if sudo is missing, and none is made up."""

@@ -49,6 +49,22 @@ class FirstRunTests(InstallerTestCase):
         self.assertFalse(self.install())
         self.assertEqual(self.a.starts, [self.bundle("1").id])
 
+    def test_linked_command(self) -> None:
+        """The link is created, also by a run without a change, and replaces no other file."""
+        link = self.a.path("/usr/local/bin/raftkv")
+        link.symlink_to("foreign")
+        self.install("1")
+        self.assertEqual(link.readlink(), Path("foreign"))
+        link.unlink()
+        self.assertFalse(self.install())
+        self.assertEqual(link.readlink(), Path("/opt/raftkv/bin/raftkv"))
+
+    def test_no_place_for_the_link(self) -> None:
+        """The installation succeeds, with a remark."""
+        self.a.path("/usr/local/bin").rmdir()
+        self.assertTrue(self.install("1"))
+        self.assertIn("/usr/local/bin/raftkv is not created", self.a.said[-1])
+
     def test_no_program(self) -> None:
         """Without a bundle, no file is installed."""
         self.assertIn("raftkv bundle", str(self.assertRaises(InstallError, self.install)))

@@ -10,7 +10,7 @@ import sys
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Final
 
 from cryptography.hazmat.primitives.serialization import load_pem_private_key
 
@@ -23,7 +23,7 @@ from raftkv.persistence.key_file import load_keys
 from raftkv.transport.certificate_files import read_certificates, read_revocation_lists, revoked_serials
 
 if TYPE_CHECKING:
-    from raftkv.cli.deploy.machine.installer import Change
+    from raftkv.cli.deploy.machine.installer import Change, Comparison, Findings
 
 _SETTINGS: Final = {each.key: each for each in SETTINGS}
 
@@ -93,7 +93,7 @@ def _listed(keys: list[str], present: dict[str, str], wanted: dict[str, str]) ->
     )
 
 
-def compare(request: dict[str, Any]) -> dict[str, Any]:
+def compare(request: Comparison) -> Findings:
     """Return the findings for a request of the installer."""
     given, etc = Path(request["folder"]), Path(request["etc"])
     problems = list(_certificate_problems(given, etc / "tls", is_known=request["is_known"]))

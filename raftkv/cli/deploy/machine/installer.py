@@ -18,8 +18,8 @@ from functools import cache
 from pathlib import Path
 from typing import Any, Final, Literal, TypedDict
 
-from raftkv.cli.deploy.machine.node_service import NodeService
-from raftkv.cli.deploy.machine.programs import LACKS_PROGRAM, LacksProgram, Programs, version_of
+from raftkv.cli.deploy.machine.node_service import NodeService, StoredCluster
+from raftkv.cli.deploy.machine.programs import LACKS_PROGRAM, LacksProgram, Programs, id_of, version_of
 from raftkv.cli.deploy.machine.system import DATA, USER, InstallError, System, content
 
 MANIFEST: Final = "install.json"
@@ -100,8 +100,7 @@ class _Record:
     pending: Literal["", "reload", "restart"] = ""
 
 
-@dataclass(frozen=True, kw_only=True)
-class Difference:
+class Difference(TypedDict):
     """How a machine differs from its folder.
 
     :ivar problems: reasons not to change it.
@@ -117,6 +116,77 @@ class Difference:
     is_other_program: bool
     needs_restart: bool
     is_pending: bool
+
+
+class Survey(TypedDict):
+    """The state of a machine.
+
+    :ivar edition: of the folder that has installed it; empty for 0.11.0 and for a new machine.
+    :ivar is_foreign: whether it has the certificate of another node or cluster.
+    :ivar program_id: of the program in use; likewise ``is_damaged`` and ``version``.
+    :ivar has_program: whether it has the folder's program, in use or not.
+    :ivar is_marked: whether its node has had data, and so does not bootstrap.
+    :ivar status: ``/v1/status`` of its node, or an error; likewise ``cluster``.
+    :ivar config: the text of its ``node.yaml``.
+    :ivar key_copies: copies of ``tls.key`` in the homes of logins.
+    """
+
+    difference: Difference
+    edition: str
+    is_foreign: bool
+    program_id: str | None
+    is_damaged: bool
+    version: str | None
+    has_program: bool
+    stored: StoredCluster | None
+    is_marked: bool
+    is_removed: bool
+    is_running: bool
+    is_enabled: bool
+    status: dict[str, Any]
+    cluster: dict[str, Any]
+    config: str
+    key_copies: list[str]
+
+
+class Comparison(TypedDict):
+    """A request to ``comparison.py``. ``kept``, ``changes`` and ``git_problem`` are those of the manifest.
+
+    :ivar is_known: whether a folder has installed the machine.
+    :ivar installed_texts: of ``node.yaml``; several while a change is pending.
+    :ivar times: of the last change of each setting.
+    """
+
+    folder: str
+    etc: str
+    is_known: bool
+    installed_texts: list[str]
+    key_file: str
+    data_advice: str
+    kept: list[str]
+    changes: list[Change]
+    times: dict[str, int]
+    git_problem: str
+
+
+class Findings(TypedDict, total=False):
+    """Its result. After an error, it has only ``problems``. Fields that :class:`Difference` has too mean the same.
+
+    :ivar mistakes: in the folder's ``node.yaml``.
+    :ivar times: for the machine to store after the change.
+    :ivar keys_only_here: ids in the machine's key file that the folder's lacks.
+    :ivar other_private_keys: kept files that do not match the folder's certificates.
+    """
+
+    problems: list[str]
+    mistakes: list[str]
+    settings: dict[str, list[str]]
+    unconfirmed: list[str]
+    needs_restart: bool
+    times: dict[str, int]
+    keys_only_here: list[str]
+    other_private_keys: list[str]
+    has_list_of_old_ca: bool
 
 
 def _hash(data: bytes | None) -> str:
@@ -153,7 +223,7 @@ class Installer:
         self._record = _Record(**json.loads(content(etc / "installed.json") or "{}"))
         self._key_file = system.path(self._manifest.key_file)
         units = system.path("/etc/systemd/system")
-        self._findings: dict[str, Any] = {}  # of the last comparison
+        self._findings: Findings = {}  # of the last comparison
         self._compared_with: Path | None = None
         http_files = [
             name
@@ -171,17 +241,19 @@ class Installer:
         if not (folder / KEY_FILE).exists():  # never remove the machine's
             self._targets.pop(KEY_FILE, None)
 
-    def survey(self) -> dict[str, Any]:
+    def survey(self) -> Survey:
         """Return the state of the machine, and change nothing."""
-        manifest, program = self._manifest, self._programs.installed()
+        manifest, damaged = self._manifest, self._programs.damaged()
+        program = damaged or self._programs.installed()
         homes = {line.split(":")[5] for line in self._system.run("getent", "passwd").splitlines()}
         copies = (self._system.path(f"{home}/{manifest.node_id}/tls.key") for home in homes)
         return {
             "is_foreign": self._is_foreign(),
-            "difference": asdict(self._difference(program)),
+            "difference": self._difference(self._required_program() if damaged else program),
             "edition": self._record.edition,
-            "program_id": program and program.name,
-            "version": program and version_of(program),
+            "program_id": id_of(program) if program else None,
+            "is_damaged": bool(damaged),
+            "version": version_of(program) if program else None,
             "has_program": bool(self._wanted_program()),
             "stored": self._node.stored_cluster(),
             "is_marked": self._mark.exists(),
@@ -232,22 +304,22 @@ class Installer:
         """Restore the folder's file ``backup`` into the empty data directory; return the id of the new cluster."""
         command = (self._programs.link / "bin/raftkv", "snapshot", "restore", "-", f"--config={self._etc}/node.yaml")
         self._add_user_and_folders()
+        as_user = {"user": USER, "group": USER, "extra_groups": [], "umask": 0o077}
         with (self._folder / "backup").open("rb") as backup:
-            text = self._system.run(
-                *command, *options, stdin=backup, user=USER, group=USER, extra_groups=[], umask=0o077
-            )
-        self._system.say("\n".join(line.strip() for line in text.partition("\nIf ")[0].splitlines()[1:]))
-        stored = self._node.stored_cluster()
-        assert stored is not None
+            facts = json.loads(self._system.run(*command, "--json", *options, stdin=backup, **as_user))
+        replayed = f", with the archive up to {facts['last_replayed']}" if facts["last_replayed"] else ""
+        self._system.say(
+            f"restored revision {facts['restored_revision']}{replayed}; keys: {facts['keys']}. The cluster continues "
+            f"at revision {facts['revision']} or above, and is {'closed' if facts['closed'] else 'OPEN'}"
+        )
         self._mark_data()
-        return stored["cluster_id"]
+        return str(facts["cluster_id"])
 
     def prepare(self) -> str:
         """Check the settings with the folder's program, and return its path. A running node is not affected."""
         self._programs.normalize()
-        if not (program := self._wanted_program()):
-            raise LacksProgram("this machine lacks the program; give the path of its file from 'raftkv bundle'")
-        if problems := self._difference(program).problems + self._findings.get("mistakes", []):
+        program = self._required_program()
+        if problems := self._difference(program)["problems"] + self._findings.get("mistakes", []):
             raise InstallError("\n".join(problems))
         return str(program)
 
@@ -257,23 +329,25 @@ class Installer:
         :param restarts: whether to restart the node even if nothing needs that.
         """
         present = self._programs.installed()
-        if problems := self._difference(present).problems:
+        if problems := self._difference(present)["problems"]:
             raise InstallError("\n".join(problems))
         program = Path(self.prepare()) if scope == "all" else present
         self._mark_data()
         difference = self._difference(program)
-        names = [name for name in difference.files if name not in self._withheld(scope)]
+        names = [name for name in difference["files"] if name not in self._withheld(scope)]
         switches = scope == "all" and program != self._programs.installed()
-        restarts |= scope == "all" and (switches or difference.needs_restart)
+        restarts |= scope == "all" and (switches or difference["needs_restart"])
         is_stopped = starts and not (self._node.is_running() and self._node.is_enabled())
         if not (
-            names or restarts or (scope == "all" and (is_stopped or self._record.pending or difference.unconfirmed))
+            names or restarts or (scope == "all" and (is_stopped or self._record.pending or difference["unconfirmed"]))
         ):
             self._save(replace(self._record, edition=self._manifest.editions[-1]))
+            self._programs.link_command()
             return False
         had_data = self._mark.exists()
         self._change(names, program if switches else None, scope, restarts=restarts, starts=starts)
         self._mark_data()
+        self._programs.link_command()
         if "accounts.yaml" in names and had_data:
             self._system.say(f"accounts.yaml {ACCOUNTS_ADVICE}")
         return True
@@ -308,6 +382,11 @@ class Installer:
     def _wanted_program(self) -> Path | None:
         return self._programs.find(self._manifest.program_ids, self._manifest.engine)
 
+    def _required_program(self) -> Path:
+        if not (program := self._wanted_program()):
+            raise LacksProgram("this machine lacks the program; give the path of its file from 'raftkv bundle'")
+        return program
+
     def _config(self) -> str:
         return (content(self._etc / "node.yaml") or b"").decode(errors="replace")
 
@@ -340,7 +419,7 @@ class Installer:
         is_recorded = record.configs == [(self._folder / "node.yaml").read_text()]
         if program and program != self._compared_with and (files or program != present or not is_recorded):
             self._compared_with = program
-            request = {
+            request: Comparison = {
                 "folder": str(self._folder),
                 "etc": str(self._etc),
                 "is_known": bool(record.edition),
@@ -358,6 +437,9 @@ class Installer:
         problems = [*self._findings.get("problems", ()), *filter(None, map(self._reason_to_keep, files))]
         if needed := [name for name in self._kept if not self._has_secret(name)]:
             problems.append(needs_secrets(needed))
+        is_other_program = not present or present != self._wanted_program()
+        if is_other_program and not self._system.path("/bin/bash").exists():
+            problems.append("/bin/bash is missing, and the program needs it; install bash")
         if record.edition not in ("", *manifest.editions):
             problems = [_FOREIGN if self._is_foreign() else _STALE]
         elif (path := self._targets["node.yaml"]).exists() and not (record.edition or self._targets["ca.crt"].exists()):
@@ -367,7 +449,7 @@ class Installer:
             files=files,
             settings=self._findings.get("settings", {}),
             unconfirmed=self._findings.get("unconfirmed", []),
-            is_other_program=not present or present != self._wanted_program(),
+            is_other_program=is_other_program,
             needs_restart=self._findings.get("needs_restart", False)
             or record.pending == "restart"
             or not {UNITS[0], DROP_IN}.isdisjoint(files),

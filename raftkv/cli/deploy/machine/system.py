@@ -47,6 +47,8 @@ class System:
         done = subprocess.run(command, capture_output=True, text=True, errors="replace", check=False, **options)
         if done.returncode:
             reason = "\n".join((done.stderr or done.stdout).strip().splitlines()[-20:])
+            with suppress(ValueError, LookupError, TypeError):  # the error of a command of raftkv with --json
+                reason = json.loads(reason.splitlines()[-1])["error"]["message"]
             raise InstallError(f"{' '.join(map(str, command))} has failed: {reason}")
         return str(done.stdout)
 
