@@ -103,8 +103,8 @@ async def _give_back[T](
         await runner.insist(runner.core.call(operation, now=runner.runtime.now()))
 
 
-async def see_through(runner: CallRunner, program: Coroutine[Any, Any, Any]) -> None:
-    """Run a coroutine in the background, and wait up to two seconds for its end. Its errors are ignored."""
+async def see_through(runner: CallRunner, program: Coroutine[Any, Any, Any], seconds: float = SETTLING_SECONDS) -> None:
+    """Run a coroutine in the background, and wait a limited time for its end. Its errors are ignored."""
     ended = Flag()
 
     async def run() -> None:
@@ -120,4 +120,4 @@ async def see_through(runner: CallRunner, program: Coroutine[Any, Any, Any]) -> 
     except RuntimeError:  # no thread can be started: there are too many, or the interpreter is shutting down
         await run()
     else:
-        await runner.runtime.wait(ended, SETTLING_SECONDS)
+        await runner.runtime.wait(ended, seconds)

@@ -257,13 +257,12 @@ class LeaseProgram:
         traceback: TracebackType | None = None,
     ) -> None:
         """End a ``with`` block. An error of its body has priority; else an error reports that the lease was lost."""
-        route, now = self._runner.core.route, self._runner.runtime.now()
-        if kind is not None and (route.has_outage(now) or route.has_unanswered) and not self.kept.is_lost:
+        if kind is not None and not self.kept.is_lost:
             # In an outage, all programs fail together. Their revocations would be applied once the cluster is back.
             self.kept.stop()
             self._is_in_use = False
-            if not route.has_outage(now):
-                await see_through(self._runner, self._revoke_if_served(self.kept.id))
+            if not self._runner.core.route.has_outage(self._runner.runtime.now()):
+                await see_through(self._runner, self._revoke_if_served(self.kept.id), math.inf)
             return
         try:
             was_there = await self.revoke()
@@ -275,7 +274,7 @@ class LeaseProgram:
             raise LeaseNotFound(self.kept.id)
 
     async def _revoke_if_served(self, lease: int) -> None:
-        """Revoke a lease unless a keepalive shows an outage: the program may have given up before any attempt did."""
+        """Revoke a lease unless a keepalive shows an outage. A silent cluster fails no attempt of a watch or a wait."""
         runner, now = self._runner, self._runner.runtime.now
         with suppress(RaftKVError):  # the route has noted whether a node has served it
             keepalive = operations.keep_alive(lease, queues=False)

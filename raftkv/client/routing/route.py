@@ -305,11 +305,6 @@ class Route:
         """Return whether an attempt has failed recently, and no node has served the client since."""
         return now < self._outage_until
 
-    @property
-    def has_unanswered(self) -> bool:
-        """Whether an address has not responded to its last request, which may be pending or cancelled."""
-        return bool(self._unanswered_since)
-
     def choose(self, now: float, *, prefer_leader: bool, backoff_until: Mapping[str, float] | None = None) -> str:
         """Return the best address whose back-off is over; the best of all if there is none."""
         if prefer_leader and self._leader and not backoff_until and self._leader not in self._avoided_until:

@@ -133,8 +133,17 @@ class KeepingTests(ClientTestCase):
         caused.__cause__ = TimeoutError()
         of_another_client = errors.RequestTimeout("no answer", "unknown")
         for error in (TimeoutError(), caused, ExceptionGroup("tasks", [TimeoutError()]), of_another_client):
-            self.assert_revokes(self.leave(self.begin(), error))
-            self.assertEqual(len(self.treq.sent), 1)
+            leaving = self.leave(self.begin(), error)
+            self.answer(self.treq.last)
+            self.assert_revokes(leaving)
+
+    def test_slow_revocation(self) -> None:
+        """A block that fails waits for the revocation, also if that takes longer than the keepalive may."""
+        leaving = self.leave(self.begin(), ValueError())
+        self.answer(self.treq.last)
+        self.clock.pump([0.5] * 5)
+        self.assertNoResult(leaving)
+        self.assert_revokes(leaving)
 
     def test_error_in_an_outage(self) -> None:
         """After a failed attempt, any error ends the block at once, and the keys outlast the outage."""
@@ -170,6 +179,14 @@ class KeepingTests(ClientTestCase):
         lease = self.begin()
         self.cancel_a_call()
         leaving = self.leave(lease, TimeoutError())
+        self.clock.pump([0.1] * 21)
+        self.successResultOf(leaving)
+        self.clock.pump([1] * 20)
+        self.assertEqual({sent.url.rpartition("/")[2] for sent in self.treq.sent}, {"keepalive"})
+
+    def test_silent_outage(self) -> None:
+        """A wait for an event or a lock ends without a failed attempt, and the lease is still spared in an outage."""
+        leaving = self.leave(self.begin(), errors.RequestTimeout("the watch received no event in time", "not_applied"))
         self.clock.pump([0.1] * 21)
         self.successResultOf(leaving)
         self.clock.pump([1] * 20)
