@@ -13,11 +13,28 @@ from typing import Any, Final
 from msgspec import Raw, Struct, defstruct, field
 from msgspec.json import Decoder
 
-from raftkv.client.model import ElectionInfo, Event, GrantedLease, Leader, LeaseInfo, LeasePage, LockInfo, Page
-from raftkv.client.results import Record, UnexpectedAnswer
+from raftkv.client.model import (
+    Counter,
+    DeletedRange,
+    ElectionInfo,
+    Event,
+    GrantedLease,
+    HeldLock,
+    Leader,
+    LeaseInfo,
+    LeasePage,
+    LockInfo,
+    Page,
+    RevokedLease,
+    Unlocked,
+)
+from raftkv.client.results import Cluster, Deleted, Record, Status, UnexpectedAnswer, Written
 from raftkv.common.key_text import decode_key
 
 _decoder: Final[Callable[[type], Decoder[Any]]] = cache(Decoder)
+# msgspec imports a module when it first meets a dataclass, and a finalizer's call at exit cannot import anything.
+for _kind in (Cluster, Counter, Deleted, DeletedRange, HeldLock, LockInfo, RevokedLease, Status, Unlocked, Written):
+    _decoder(_kind)
 
 
 def decode[T](kind: type[T], source: bytes | Raw) -> T:

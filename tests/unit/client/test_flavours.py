@@ -53,6 +53,28 @@ for name, function in vars(pytest_plugin).items():
 print("twisted" in sys.modules)
 """
 
+DECODED_AT_EXIT = r"""
+import inspect, re
+from raftkv.client import operations
+from raftkv.client.operations.wire_types import decode
+from raftkv.client.results import UnexpectedAnswer
+
+kinds = [
+    getattr(module, name)
+    for _, module in inspect.getmembers(operations, inspect.ismodule)
+    for name in re.findall(r"decode(?:\(|_with_raw, )([A-Z]\w+)", inspect.getsource(module))
+]
+
+class Last:
+    def __del__(self):
+        for kind in kinds:
+            try:
+                decode(kind, b"{}")
+            except UnexpectedAnswer:
+                print(kind.__name__)
+
+last = Last()
+"""
 CLOSED_AT_EXIT = """
 from raftkv.client import sync
 from raftkv.client.recipes.lock_program import Tenures
@@ -114,6 +136,12 @@ class FlavourTests(SynchronousTestCase):
         """A finalizer can close a client whose recipes have state, although Python cannot import anything by then."""
         done = run_program(CLOSED_AT_EXIT)
         self.assertEqual(done.stdout, "closed\n", done.stderr)
+
+    def test_decoded_at_exit(self) -> None:
+        """A finalizer can decode the first response of each type, although Python cannot import anything by then."""
+        done = run_program(DECODED_AT_EXIT)
+        self.assertEqual(done.stderr, "")
+        self.assertLessEqual({"Written", "Unlocked", "WireLocks", "Status"}, set(done.stdout.split()))
 
     def test_no_twisted(self) -> None:
         """The asyncio and the blocking client work in a program that never imports Twisted."""
