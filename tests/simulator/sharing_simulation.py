@@ -48,6 +48,7 @@ class _Worker:
 
     :ivar shares: false if it has a ``run`` for each of its partitions.
     :ivar running: the partition of each of its functions.
+    :ivar stopping: those of them that were cancelled.
     :ivar broken: the partitions whose functions fail.
     """
 
@@ -57,6 +58,7 @@ class _Worker:
     shares: bool
     candidates: list[Candidate] = field(default_factory=list)
     running: list[str] = field(default_factory=list)
+    stopping: set[str] = field(default_factory=set)
     broken: set[str] = field(default_factory=set)
 
     def __repr__(self) -> str:
@@ -151,7 +153,7 @@ class SharingSimulation(ClientScenario):
 
     def _is_settled(self) -> bool:
         """Return whether all partitions run, all stops have ended, and all workers take part without resting."""
-        if self._running or not self._is_covered():
+        if self._running or any(each.stopping for each in self._workers) or not self._is_covered():
             return False
         rows = self.cluster.replay.reference.records
         offers = {label: name for name, (label, _) in self._holders().items() if "/" in name}
@@ -329,17 +331,18 @@ class SharingSimulation(ClientScenario):
             await self._count(worker, rng, name)
         finally:
             worker.running.remove(name)
+            worker.stopping.discard(name)
             self._ended_at[name] = now()
 
     async def _count(self, worker: _Worker, rng: Random, name: str) -> None:
         client: KVClient = worker.machine.client
-        key, is_stopping = f"steps/{name}", False
+        key = f"steps/{name}"
         number = int(await client.get(key) or 0)
-        while name not in worker.broken and not is_stopping:
+        while name not in worker.broken and name not in worker.stopping:
             try:
                 await deferLater(worker.process, rng.uniform(0, self._size * (0.5 if self._has_faults else 2)))
             except CancelledError:  # it takes a last step, which can be slow
-                is_stopping = True
+                worker.stopping.add(name)
                 await deferLater(worker.process, rng.choice((0, 0, 0, 0.05, 0.3, 3 if self._has_faults else 0)))
             number += 1
             try:
@@ -348,7 +351,7 @@ class SharingSimulation(ClientScenario):
                 self.counts["steps_refused"] += 1
                 raise
             self.counts["steps"] += 1
-        if not is_stopping and rng.random() < 0.7:  # otherwise it returns
+        if name not in worker.stopping and rng.random() < 0.7:  # otherwise it returns
             raise _Broken
 
     def _log(self, message: str, *, error: BaseException | None = None, **fields: Any) -> None:
