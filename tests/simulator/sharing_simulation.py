@@ -118,6 +118,7 @@ class SharingSimulation(ClientScenario):
         for worker in self._workers:
             worker.broken.clear()
             worker.process.resume()
+        clock.run_until(max(each.machine.cut_until for each in (*self._workers, *self._gone)))
         self._require(self._is_covered, "each partition runs")
         self._settle()
 
@@ -126,7 +127,9 @@ class SharingSimulation(ClientScenario):
         if not self._workers:
             self._join(self._size)
         self._settle()
-        (self._calm_stop if len(self._workers) > 2 else self._calm_join)()
+        # The waiting campaign of a dead worker with run() would take a released partition for its time to live.
+        if all(len(queue) <= 1 for queue in self.cluster.replay.reference.queues.values()):
+            (self._calm_stop if len(self._workers) > 2 else self._calm_join)()
         self._stop_all()
 
     def entry_applied(self, name: str, entry: Entry, results: Sequence[Result]) -> None:
