@@ -103,6 +103,15 @@ class ProcessMemory:
         return arena_bytes - object_bytes + max(0, min(free_bytes, unexplained_bytes))
 
 
+def keep_large_blocks() -> None:
+    """Have glibc reuse up to 8 MiB of freed memory, instead of returning it to the system at once.
+
+    Otherwise the copies of a response of 1 MB cause 700 page faults in each request. glibc raises its limit to twice
+    the largest block that has been freed, so this frees one. ``mallopt`` would also stop the limit from rising further.
+    """
+    bytes(4 * 1024 * 1024)
+
+
 def _keep_no_large_blocks() -> None:
     """Have glibc return large blocks when they are freed, from now on.
 

@@ -13,6 +13,7 @@ from twisted.python.failure import Failure
 from raftkv.config import NodeConfig
 from raftkv.daemon.garbage_collector import GarbageCollector, freeze_long_lived, tune_collector
 from raftkv.daemon.node_process import use_monotonic_clock
+from raftkv.daemon.process_memory import keep_large_blocks
 from raftkv.daemon.workers.client_relay import ClientRelay, LinkToNode
 from raftkv.errors import ConfigurationError
 from raftkv.transport.descriptors import descriptors_for, raise_limit
@@ -82,9 +83,7 @@ def run_worker(reactor: Any, link_descriptor: int, sockets_descriptor: int) -> N
     """Serve until the node closes the link, or ends."""
     use_monotonic_clock(reactor)
     tune_collector()
-    # glibc keeps twice the largest block that was freed. With less than this one, it would return the copies of a large
-    # response to the system after each request, and the page faults would take longer than the request.
-    bytes(4 * 1024 * 1024)
+    keep_large_blocks()
     worker = _Worker(reactor, socket.socket(fileno=sockets_descriptor))
     link = socket.socket(fileno=link_descriptor)
     worker.attach(link)

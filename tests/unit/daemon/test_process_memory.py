@@ -105,6 +105,18 @@ class UseTests(SynchronousTestCase):
             print(memory.own_bytes() - before)"""
         self.assertLess(int(subprocess.check_output([sys.executable, "-c", program])), 8 * MIB)
 
+    def test_reused_blocks(self):
+        """The copies of a large response cause no page faults once the process keeps large blocks."""
+        program = f"""if True:
+            from resource import RUSAGE_SELF, getrusage
+            from raftkv.daemon.process_memory import keep_large_blocks
+            keep_large_blocks()
+            for _ in range(3):
+                before = getrusage(RUSAGE_SELF).ru_minflt
+                len([b"x" * size for size in [{MIB}] * 5])
+            print(getrusage(RUSAGE_SELF).ru_minflt - before)"""
+        self.assertLess(int(subprocess.check_output([sys.executable, "-c", program])), 50)
+
     def test_scattered_objects(self):
         """Freed objects between others stay in the process, and are reported as reusable."""
         for size_bytes in (400, 1500):  # for each of the two allocators
