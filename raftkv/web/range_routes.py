@@ -263,7 +263,8 @@ class RangeDocument:
         separator = b""
         found = 0
         while True:
-            # A step looks up as many records as it may return, even if a few large ones fill it.
+            # The store looks up ``most`` records even if a few large ones fill the page. So ask for at most twice as
+            # many as the previous page had.
             most = min(2 * found or sys.maxsize, left or sys.maxsize)
             page = steps.page(place, most, min(bytes_left, STEP_BYTES))
             listed = render(page, steps.request)
