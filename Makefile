@@ -31,7 +31,7 @@ BENCH ?=
 # The modules of tests/acceptance that a patch of the client must pass.
 CLIENT_MODULES := $(addprefix test_,client_package pythons windows other_systems example_types green_threads \
 	frozen_clients recipes periodic_jobs elected_application surviving_applications leases_and_locks \
-	semaphore_workers short_clients name_servers lost_network more_commands fleet web_workers django_jobs \
+	semaphore_workers shared_partitions short_clients name_servers lost_network more_commands fleet web_workers django_jobs \
 	impatient_callers unknown_outcomes uwsgi celery_beat editor_docs inherited_fences learned_members)
 
 .PHONY: help cluster test unit functional long components acceptance systemd conformance simulate rehearsal stalls planted mutants released bench docs screenshot lint format upgrade clean distclean

@@ -1,90 +1,68 @@
-"""The manual's recipe for workers that share partitions, with real nodes and worker processes."""
+"""Workers of ``client.share`` in all flavours, as processes, at three nodes with TLS and logins."""
 
 import signal
-import subprocess
-import sys
-from collections import Counter
 
-from raftkv.client.sync import KVClient
-from tests.functional.processes import FunctionalTestCase, environment
-
-PARTITIONS = 64
-# A step reads its number, takes a while, and counts its run. Only the fence keeps a former owner from counting again.
-WORKER = """
-import os, signal, sys, time
-from tests.functional.copied_share import share
-from raftkv.client import Put
-from raftkv.client.sync import KVClient
-
-def work(partition, leadership):
-    while not leadership.wait_for_stop(0):
-        step = int(client.get(f"next/{partition}") or 0)
-        time.sleep(2)
-        client.transaction(success=[Put(f"next/{partition}", str(step + 1)), Put(f"ran/{partition}/{step}", pid)])
-
-signal.signal(signal.SIGTERM, lambda *_: sys.exit())
-pid = str(os.getpid())
-with KVClient.from_env() as client:
-    share(client, "shop/", work, ttl=4)
-"""
+from tests.functional.share_test_case import ELECTIONS, Holder, ShareTestCase, Worker, documented_grant
 
 
-class PartitionTests(FunctionalTestCase):
-    def setUp(self) -> None:
-        super().setUp()
-        self.make_cluster()
-        self.client = KVClient([node.url for node in self.nodes])
-        self.addCleanup(self.client.close)
-
-    def start_worker(self) -> subprocess.Popen[bytes]:
-        addresses = {"RAFTKV_ADDRESSES": ",".join(node.url for node in self.nodes)}
-        with (self.folder / "workers.log").open("ab") as log:
-            variables = environment(addresses)
-            worker = subprocess.Popen([sys.executable, "-c", WORKER], env=variables, stderr=log)
-        self.addCleanup(worker.wait)
-        self.addCleanup(worker.kill)
-        return worker
-
-    def steps(self) -> list:
-        """Return the records of all steps, the latest last."""
-        return sorted(self.client.range(prefix="ran/"), key=lambda record: record.mod_revision)
-
-    def wait_shared(self, *workers: subprocess.Popen[bytes]) -> dict[str, int]:
-        """Wait until each partition has made a new step in one of these workers; return the process of each."""
-        since = max((record.mod_revision for record in self.steps()), default=0)
-
-        def owners() -> dict[str, int] | None:
-            found = {each.key.split("/")[1]: int(each.value) for each in self.steps() if each.mod_revision > since}
-            uncontested = (lock for lock in self.client.locks() if lock.label and not lock.waiting)
-            is_settled = found == {lock.name.split("/")[-1]: int(lock.label.split(":")[-1]) for lock in uncontested}
-            is_shared = len(found) == PARTITIONS and {*found.values()} == {worker.pid for worker in workers}
-            return found if is_settled and is_shared else None
-
-        return self.wait_until(owners, "a step of each partition", 40)
-
+class PartitionTests(ShareTestCase):
     def test_faults(self) -> None:
-        """Partitions follow joins, stops, kills and a suspension, also with a killed leader; no step runs twice."""
-        first = self.start_worker()
-        self.wait_shared(first)
-        second, third = self.start_worker(), self.start_worker()
-        before = self.wait_shared(first, second, third)
-        self.assertGreater(min(Counter(before.values()).values()), 3)
+        """No step is stored twice or skipped, and each event ends with even shares."""
+        self.start_cluster(3)
+        blocking, asyncio = self.roll_out("blocking", "asyncio")
+        before = self.wait_shared(blocking, asyncio)
 
-        first.terminate()
-        after = self.wait_shared(second, third)
-        self.assertEqual(first.wait(), 0)
-        self.assertEqual({before[each] for each in before if before[each] != after[each]}, {first.pid})
+        twisted = self.start_worker("Twisted")
+        workers = (blocking, asyncio, twisted)
+        self.assert_only_moved(twisted, self.wait_shared(*workers), before)
 
-        second.send_signal(signal.SIGSTOP)  # in the middle of its steps
-        self.wait_shared(third)
-        second.send_signal(signal.SIGCONT)
-        self.wait_shared(second, third)
+        self.suspend(blocking, asyncio, beside=[twisted])
+        (leader := self.leader(self.nodes)).kill()
+        self.suspend(twisted, beside=[blocking, asyncio])
+        leader.start()
 
-        third.kill()
-        self.leader(self.nodes).kill()
-        self.wait_shared(second, self.start_worker())
+        self.interrupt_cluster(*workers)
+        before = self.wait_shared(*workers)
 
-        steps = self.steps()
-        self.assertEqual([record.key for record in steps if record.version != 1], [])
-        for partition, count in Counter(record.key.split("/")[1] for record in steps).items():
-            self.assertIn(f"ran/{partition}/{count - 1}", {record.key for record in steps}, "a step is missing")
+        self.stop(asyncio)
+        self.assert_only_moved(asyncio, before, self.wait_shared(blocking, twisted))
+
+        twisted.kill()
+        self.wait_shared(blocking)
+        self.assert_each_step_once()
+
+    def roll_out(self, *flavours: str) -> list[Worker]:
+        """Replace two workers with the example of 0.13.0 one by one; return the new ones."""
+        self.add_account("old", documented_grant(), "read,write:shop/orders/workers/")
+        first, second = self.start_worker("copied", "old"), self.start_worker("copied", "old")
+        self.wait_until(lambda: self.client.count(prefix="shop/orders/workers/") == 2, "the old workers")
+        new = [self.start_worker(flavour) for flavour in flavours]
+        self.wait_until(lambda: self.client.count(prefix=f"{ELECTIONS}workers/") == len(new), "the new workers")
+        self.wait_shared(first, second, *new, is_even=False)
+        self.stop(first)
+        self.wait_shared(second, *new, is_even=False)
+        self.stop(second)
+        return new
+
+    def suspend(self, *workers: Worker, beside: list[Worker]) -> None:
+        """Suspend workers in the middle of their steps, until the others have continued these."""
+        for worker in workers:
+            worker.send_signal(signal.SIGSTOP)
+        self.wait_shared(*beside)
+        for worker in workers:
+            worker.send_signal(signal.SIGCONT)
+        self.wait_shared(*workers, *beside)
+
+    def interrupt_cluster(self, *workers: Worker) -> None:
+        """Kill all nodes, and start them when each worker has lost its lease."""
+        logged = {worker: len(worker.log()) for worker in workers}
+        for node in self.nodes:
+            node.kill()
+        self.wait_until(lambda: all("has lost" in each.log()[logged[each] :] for each in workers), "the losses")
+        for node in self.nodes:
+            node.start()
+
+    def assert_only_moved(self, worker: Worker, beside: dict[str, Holder], without: dict[str, Holder]) -> None:
+        """Check that the other partitions have the same leadership beside a worker and without it."""
+        moved = {name for name in beside if beside[name] != without[name]}
+        self.assertEqual(moved, {name for name in beside if beside[name].pid == worker.pid}, self.logs())

@@ -1054,6 +1054,12 @@ class FixtureTests(FunctionalTestCase):
         self.assertIn("= 6 passed", self.pytest(**SUITE))
         self.assertFalse(self.has_reached_real)
 
+    def test_order_worker(self) -> None:
+        """The manual's test of a worker of ``share`` passes."""
+        modules = {name: (EXAMPLES / f"{name}.py").read_text() for name in ("order_worker", "test_order_worker")}
+        self.assertIn("= 1 passed in", self.pytest(**modules))
+        self.assertFalse(self.has_reached_real)
+
     def test_own_settings(self) -> None:
         """With the manual's fixture, a test does not see the settings of the previous one."""
         tests = SUITE["test_shop"] + _SLOW_SETTINGS
