@@ -11,5 +11,6 @@
 
 Each has a function ``run``, which reports the end of its warm-up and returns its figures.
 ``python_tasks`` is no generator, but the program that :mod:`benchmarks.python_programs` measures. Likewise,
-``failing_calls`` has the clients of :mod:`benchmarks.failovers` and :mod:`benchmarks.slow_leaders`.
+``failing_calls`` has the clients of :mod:`benchmarks.failovers` and :mod:`benchmarks.slow_leaders`, and
+``share_worker`` the workers of :mod:`benchmarks.partitions`.
 """

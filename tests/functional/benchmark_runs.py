@@ -40,6 +40,7 @@ LONG_RUNS = {
     "key_value": ["--keys 1000"],
     "kubernetes": ["--scale 0.001 --rounds 1"],
     "network": ["--only snapshot --only costs --scale 0.01"],
+    "partitions": ["16-2 16-3 --seconds 1"],
     "python_programs": ["--rounds 1 --scale 0.05"],
     "restores": ["--minutes 1 --rounds 1"],
     "slow_leaders": ["overload --clients 20 --seconds 1", "proxy", "clusters"],
