@@ -50,6 +50,16 @@ async def call(blocking: sync.KVClient, asynchronous: aio.KVClient, native: raft
     async with AsyncExitStack() as other:
         assert_type(await other.enter_async_context(asynchronous.watch(key="k")), aio.Watch)
 
+def share(blocking: sync.KVClient, asynchronous: aio.KVClient, twisted: raftkv.client.KVClient) -> None:
+    def by_name(site: str, leadership: sync.Leadership) -> None: ...
+    async def by_name_async(site: str, leadership: object) -> None: ...
+    async def by_number_async(partition: int, leadership: object) -> None: ...
+    assert_type(blocking.share("a/", ["b"], by_name), sync.Candidate)
+    assert_type(asynchronous.share("a/", {"b"}, by_name_async), aio.Candidate)
+    assert_type(asynchronous.share("a/", 2, by_number_async), aio.Candidate)
+    assert_type(twisted.share("a/", ("b",), by_name_async), raftkv.client.Candidate)
+    assert_type(twisted.share("a/", 2, by_number_async), raftkv.client.Candidate)
+
 class Reader(Protocol):
     def get(self, key: str) -> str | None: ...
 
@@ -64,6 +74,9 @@ reader: Reader = Extended("localhost:8080")
 _WRONG = """
 from raftkv.client import KVClient, NativeClient, aio, sync
 
+async def by_name(site: str, leadership: object) -> None: ...
+async def by_number(partition: int, leadership: object) -> None: ...
+
 async def call(blocking: sync.KVClient, asynchronous: aio.KVClient, twisted: KVClient, native: NativeClient) -> None:
     blocking.set("k", 1)
     blocking.set("k")
@@ -75,6 +88,10 @@ async def call(blocking: sync.KVClient, asynchronous: aio.KVClient, twisted: KVC
     await asynchronous.lease(5).start("now")
     await twisted.set("k", 1)
     await twisted.lease(5).start("now")
+    blocking.share("a/", 64, by_name)
+    blocking.share("a/", ["b"], by_number)
+    asynchronous.share("a/", 64, by_name)
+    twisted.share("a/", 64, by_name)
     await native.set("k", 1)
     native.keys(prefix=1)
 """
