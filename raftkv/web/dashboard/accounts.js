@@ -8,7 +8,7 @@ import { bytes, moment, number, plural } from "./format.js";
 import { PAGE_LENGTH, useAction, usePages, useRepeated } from "./live.js";
 import { Range } from "./rights.js";
 import { ask, Empty, Failure, Message, Pager, say, Search, Table, Text, textOf } from "./widgets.js";
-import { html, useEffect, useRef, useState } from "./vendor/preact.js";
+import { html, useEffect, useMemo, useRef, useState } from "./vendor/preact.js";
 
 const RECENT_REVISIONS = 20;
 
@@ -210,7 +210,7 @@ function Audit({ revision }) {
   const query = { prefix, user, from_revision };
   const [shows, setShows] = useState(0);
   const form = useRef();
-  useEffect(() => form.current.reset(), [JSON.stringify(query)]); // to the filters of the address, as after Back
+  useMemo(() => form.current?.reset(), [JSON.stringify(query)]); // the fields follow the address; an effect could come after the next input
   const submit = (event) => {
     event.preventDefault();
     const typed = Object.fromEntries([...new FormData(event.target)].map(([name, value]) => [name, value.trimEnd()]));
