@@ -26,7 +26,7 @@ MUTANTS = (
     ),
     _mutant(
         "oldest-worker-gives",
-        "Ties go by age, so that copies which lag behind agree on the shares.",
+        "The oldest workers keep the larger shares, so that a partition returns to its worker after a failure.",
         Edit(ASSIGNMENT, "reversed(group.counts)", "group.counts"),
         "test_assignment",
     ),

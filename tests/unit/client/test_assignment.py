@@ -53,6 +53,17 @@ class AssignmentTests(SynchronousTestCase):
                 self.assertEqual(sum(sizes), count, seed)
                 self.assertLessEqual(max(sizes) - min(sizes), 1, seed)
 
+    def test_ties(self) -> None:
+        """The oldest workers keep the larger shares. So a partition that is released after a failure returns."""
+        random, offers, holders = Random(0), {}, {}
+        for joiner in (1, 2, 3):
+            offers[joiner] = Offer(10)
+            settle(random, offers, holders)
+        self.assertEqual(Counter(holders.values()), {1: 4, 2: 3, 3: 3})
+        for name, worker in holders.items():
+            others = {each: holder for each, holder in holders.items() if each != name}
+            self.assertIn(name, share_of(worker, offers, others))
+
     def test_disagreement(self) -> None:
         """Each partition ends at a worker that offers it, whatever the others offer, and whichever of them rest."""
         names = [str(each) for each in range(12)]
