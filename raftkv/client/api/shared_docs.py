@@ -52,7 +52,7 @@ SHARE: Final = """
 The worker outlasts what ``run`` outlasts, and stops like it. It needs the rights ``read``, ``write`` and ``lock`` on
 the prefix ``elections/PREFIX``. A name has at most 200 bytes, and must not begin with ``workers/``.
 
-At the third failure of a partition within a short time, the worker rests for six times ``ttl``: it keeps the partitions
+At the third failure of a partition within ten minutes, the worker rests for six times ``ttl``: it keeps the partitions
 that run, and takes only those that no other worker can. ``sys.exit()`` in the function stops the whole worker.
 
 All partitions of a worker have one lease. So ``lost`` and ``when_lost`` report only the end of that lease. If an

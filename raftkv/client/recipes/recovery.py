@@ -23,7 +23,7 @@ class Recovery:
         self._runner = runner
         self._backoff = Backoff()
         self._logged: set[type] = set()  # the causes since the back-off was last quiet
-        self.repeats = Backoff()  # of the user's function
+        self._repeats = Backoff()  # of the user's function
         self._traced: set[type] = set()  # its errors since that back-off was last quiet
 
     def outlasts(self, error: Exception) -> bool:
@@ -57,7 +57,7 @@ class Recovery:
 
     def report_repeat(self, error: BaseException) -> None:
         """Log an error after which the user's function runs again; the first of its class with the traceback."""
-        if self.repeats.is_quiet(self._runner.runtime.now()):
+        if self._repeats.is_quiet(self._runner.runtime.now()):
             self._traced.clear()
         traced = None if type(error) in self._traced else error
         self._traced.add(type(error))
@@ -71,7 +71,7 @@ class Recovery:
     def next_repeat(self, error: BaseException | None) -> float:
         """Return when the user's function may run again. It has side effects, so the pause grows after any error."""
         runner = self._runner
-        due = self.repeats.next_attempt(runner.runtime.now(), runner.core.random)
+        due = self._repeats.next_attempt(runner.runtime.now(), runner.core.random)
         return runner.next_login() if isinstance(error, Unauthenticated) else due
 
     def ended(self, error: BaseException) -> None:

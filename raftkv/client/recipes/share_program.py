@@ -38,6 +38,7 @@ from raftkv.errors import Conflict, LeaseNotFound, LockHeld, LockNotHeld, RaftKV
 _AT_A_TIME: Final = 16  # claims, and stops; more would fill the client's queue, and could cost the worker its lease
 _SLOW_SECONDS: Final = 0.1  # after which a function that should stop delays no other partition
 _FAILURES: Final = 3  # of one partition, after which the worker rests
+_FAILURES_SECONDS: Final = 600.0  # within which they count; each may follow a long time-out of the function
 _REST_TTLS: Final = 6
 _BEHIND_SECONDS: Final = 1.0  # before a request is repeated whose refusal the cache has not predicted
 _CHECK_SECONDS: Final = 5.0  # the longest time between two looks at the cache
@@ -173,7 +174,8 @@ class _Term:
         self._running: dict[_Partition, None] = {}  # with a function; a hung one can outlast its partition
         self._released: dict[str, int] = {}  # for each name that it has claimed: the last token known to be released
         self._due: dict[str, float] = {}  # after a failure: the earliest time of the next request for an election
-        self._failures: dict[str, Recovery] = {}
+        self._recoveries: dict[str, Recovery] = {}
+        self._failed_at: dict[str, list[float]] = {}  # the times of the last failures
         self._rests_until = -math.inf
         self._offered_at: float = lock.taken.token  # the revision of the offer; infinite while a write is pending
         self._stop: BaseException | None = None  # what ends the worker
@@ -393,13 +395,14 @@ class _Term:
             self._count_failure(each, error)
 
     def _recovery_of(self, each: _Partition) -> Recovery:
-        return self._failures.setdefault(each.name, Recovery(self._runner, each.what))
+        return self._recoveries.setdefault(each.name, Recovery(self._runner, each.what))
 
     def _count_failure(self, each: _Partition, error: BaseException | None) -> None:
         """Delay the next claim of a partition, and rest if it keeps failing."""
-        recovery, now = self._recovery_of(each), self._runner.runtime.now()
-        self._due[each.name] = recovery.next_repeat(error)
-        if recovery.repeats.failures >= _FAILURES:
+        now = self._runner.runtime.now()
+        self._due[each.name] = self._recovery_of(each).next_repeat(error)
+        times = self._failed_at[each.name] = [*self._failed_at.get(each.name, ()), now][-_FAILURES:]
+        if len(times) == _FAILURES and now < times[0] + _FAILURES_SECONDS:
             if now >= self._rests_until:
                 self._runner.reporter.rests(self._share.what, each.name)
             self._rests_until = now + _REST_TTLS * self._keeper.ttl

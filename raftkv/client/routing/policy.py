@@ -93,12 +93,11 @@ class Backoff:
     """The pauses between whole calls that fail, for something that repeats them without a time limit.
 
     :ivar due: the end of the last pause.
-    :ivar failures: since it was last quiet.
     """
 
     def __init__(self, policy: RetryPolicy = _BETWEEN_CALLS) -> None:
         self._policy = policy
-        self.failures = 0
+        self._failures = 0
         self.due = -math.inf
 
     def is_quiet(self, now: float) -> bool:
@@ -111,7 +110,7 @@ class Backoff:
         :param grows: ``False`` after an outage, whose end should be noticed soon. The call has backed off by itself.
         """
         if self.is_quiet(now):
-            self.failures = 0
-        self.failures += grows
-        self.due = now + self._policy.backoff_seconds(self.failures if grows else 1, random)
+            self._failures = 0
+        self._failures += grows
+        self.due = now + self._policy.backoff_seconds(self._failures if grows else 1, random)
         return self.due

@@ -43,7 +43,7 @@ MUTANTS = (
     _mutant(
         "failing-worker-never-rests",
         "A worker that keeps failing gives up those partitions.",
-        Edit(SHARE_PROGRAM, "recovery.repeats.failures >= _FAILURES", "False"),
+        Edit(SHARE_PROGRAM, "len(times) == _FAILURES", "False"),
     ),
     _mutant(
         "loss-of-a-worker-is-silent",

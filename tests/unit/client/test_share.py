@@ -11,6 +11,7 @@ from twisted.internet.task import deferLater
 
 from raftkv import errors
 from raftkv.client.recipes import lead_program, share_program
+from raftkv.client.routing import policy
 from raftkv.kvstore import commands
 from tests import marks
 from tests.unit.client.flavour_drivers import AsyncioDriver, BlockingDriver, DeferredDriver, awaited, in_all_flavours
@@ -397,6 +398,26 @@ class SharingTests(ShareTestCase):
         self.assertEqual(self.wait_for_shares(a=1, b=7)[kept], "a")
         self.assertEqual([partition for _, partition, _ in self.starts].count(kept), 1)
         self.assertEqual(sum("keeps failing" in each for each in self.warnings), 1)
+
+    def fail_three_times(self) -> None:
+        async def body(partition: int, leadership: Any) -> None:
+            if len(self.starts) > 3:
+                await self.wait(partition, leadership)
+
+        self.worker("a", 1, body)
+        self.cluster.wait_for(lambda: len(self.starts) == 4)
+
+    def test_slow_failures(self) -> None:
+        """Failures count even if the function runs for longer each time than the pauses remember."""
+        self.patch(policy, "_QUIET_SECONDS", -1)
+        self.fail_three_times()
+        self.assertEqual(sum("keeps failing" in each for each in self.warnings), 1)
+
+    def test_rare_failures(self) -> None:
+        """Failures that are far apart cause no rest."""
+        self.patch(share_program, "_FAILURES_SECONDS", 0)
+        self.fail_three_times()
+        self.assertEqual(sum("keeps failing" in each for each in self.warnings), 0)
 
     def test_end_of_a_rest(self) -> None:
         """A lone worker keeps trying, and after its rest it takes its share again."""
