@@ -269,7 +269,8 @@ class ClusterFolder:
             for name, data in files.items():
                 _write(folder / name, data)
         self._write_environment()
-        command = self._history.untracking_command(_GENERATED)
+        generated = [f"{node_id_of(host)}/{name}" for host in record.hosts for name in _GENERATED]
+        command = self._history.untracking_command([LOCAL_FILE, *generated])
         tracked = [f"git tracks generated files; run this, and commit:\n  {command}"] if command else []
         return [*self._write_prometheus(), *self._missing_names(), *tracked]
 
@@ -382,8 +383,9 @@ class ClusterFolder:
         certificate = self.certificates.node_path(node_id_of(host))
         if not certificate.exists():
             raise ConfigurationError(f"{certificate} is missing; for a new certificate, run: raftkv init")
-        if certificate.with_suffix(".key").exists():
-            read_key(certificate)  # a wrong key would fail only on its machine
+        for each in (certificate, certificate.with_name("http.crt")):
+            if each.exists() and each.with_suffix(".key").exists():
+                read_key(each)  # a wrong key would fail only on its machine
         sources = [
             *(certificate.with_name(name) for name in _OWN_FILES),
             *(self.certificates.authority_path, self.certificates.revocation_path),

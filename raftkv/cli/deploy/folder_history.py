@@ -51,8 +51,10 @@ class FolderHistory:
             self._local = _Local(**json.loads(content(folder / LOCAL_FILE) or "{}"))
         except ValueError, TypeError:
             raise ConfigurationError(f"{folder / LOCAL_FILE} is damaged; delete it") from None
-        self.secrets = self._local.secrets
         self.git_problem = ""
+        if self._git("ls-files", LOCAL_FILE):  # a pull may have brought the hashes of another copy
+            self._local.secrets = {}
+        self.secrets = self._local.secrets
         parse = cache(configs_of)
         self._edits = [(parse(old), parse(new), min(time, now)) for old, new, time in self._edits_in_git()]
 
@@ -83,27 +85,29 @@ class FolderHistory:
         return json.dumps(asdict(self._local), indent=1).encode()
 
     def untracking_command(self, names: Collection[str]) -> str:
-        """Return the command that untracks these names in the folders of the hosts; empty if git has none of them."""
+        """Return the command that untracks these paths in the folder; empty if git has none of them."""
         listed = self._git("ls-files", "-z", "--cached", "--ignored", "--exclude-standard").decode(errors="replace")
         paths = {"/".join(each.split("/")[:2]) for each in listed.split("\0")}
-        found = sorted(each for each in paths if each.partition("/")[2] in names)
+        found = sorted(paths.intersection(names))
         return shlex.join(["git", "-C", str(self._folder), "rm", "-rqf", "--cached", "--", *found]) if found else ""
 
     def _edits_in_git(self) -> list[tuple[bytes | None, bytes | None, int]]:
         """Return the old text, the new text and the time of an uncommitted edit, and of the newest commits."""
+        path = (self._folder / SETTINGS_FILE).resolve()  # of a link, git has only the name of the target
+        file = path.relative_to(self._folder.resolve(), walk_up=True).as_posix()
         options = ("--timestamp", "--full-history", "--ignore-missing", f"--max-count={_COMMITS}")
-        commits = [line.split() for line in self._git("rev-list", *options, "HEAD", "--", SETTINGS_FILE).splitlines()]
+        commits = [line.split() for line in self._git("rev-list", *options, "HEAD", "--", file).splitlines()]
         if not commits:
             return []
         revisions = ["HEAD", *(f"{name.decode()}{parent}" for _, name in commits for parent in ("^", ""))]
-        request = "".join(f"{each}:./{SETTINGS_FILE}\n" for each in revisions)
+        request = "".join(f"{each}:./{file}\n" for each in revisions)
         output = io.BytesIO(self._git("cat-file", "--batch=%(objectsize)", given=request.encode()))
 
         def next_text() -> bytes | None:
             size = output.readline().strip()  # or a name and "missing", as before the first commit of a shallow clone
             return output.read(int(size) + 1)[:-1] if size.isdigit() else None
 
-        path, head = self._folder / SETTINGS_FILE, next_text()
+        head = next_text()
         edits = [(next_text(), next_text(), int(time)) for time, _ in commits]
         if path.exists():
             edits.insert(0, (head, path.read_bytes(), max(int(path.stat().st_mtime), int(commits[0][0]))))

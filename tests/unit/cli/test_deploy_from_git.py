@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import subprocess
+import time
 
 from raftkv.cli import deploy_command
 from tests import marks
@@ -166,6 +167,32 @@ class SettingsTests(TeamTestCase):
         self.job()
         self.change(maxLeases=700)
         self.job()
+        self.assert_installed(maxLeases=700)
+
+    def test_copy_with_a_fast_clock(self) -> None:
+        """Its edit does not outdate the next commit of a colleague."""
+        colleague = self.clone()
+        self.use(self.operator)
+        self.now = int(time.time()) + 100_000
+        self.edit(maxLeases=600)
+        self.deploy()
+        self.commit()
+        self.now = int(time.time())
+        self.use(colleague)
+        self.git("pull")
+        self.change(maxLeases=700)
+        self.deploy()
+        self.assert_installed(maxLeases=700)
+
+    def test_linked_settings(self) -> None:
+        """If ``settings.yaml`` is a link, the history of its target counts."""
+        self.git("mv", "raftkv-cluster/settings.yaml", "shared.yaml")
+        (self.folder / "settings.yaml").symlink_to("../shared.yaml")
+        self.commit()
+        for value in (600, 700):
+            self.edit(maxLeases=value)
+            self.git("commit", "--all", "--message=change")
+            self.job()
         self.assert_installed(maxLeases=700)
 
     def test_commits_of_one_second(self) -> None:
@@ -350,6 +377,19 @@ class SecretTests(TeamTestCase):
         self.job()
         self.assertEqual(self.a.path("/etc/raftkv/tls/http.key").read_bytes(), self.files()["a/http.key"])
 
+    def test_outdated_http_key(self) -> None:
+        """A colleague who has pulled another certificate does not install the old key beside it."""
+        for name in ("a/tls", "users/admin"):
+            colleague = self.clone(secrets=True)
+            self.use(self.operator)
+            for suffix in ("crt", "key"):
+                shutil.copy(self.folder / f"{name}.{suffix}", self.folder / f"a/http.{suffix}")
+            self.deploy()
+            self.commit()
+        self.use(colleague)
+        self.git("pull")
+        self.assert_no_change("http.key: expected the key of http.crt")
+
     def test_other_program(self) -> None:
         """A job cannot take it back before its commit, and keeps it afterwards."""
         self.deploy(self.wheel("2"))
@@ -406,6 +446,26 @@ class TrackedFilesTests(TeamTestCase):
         )
         self.assertEqual(kept, {"tls.crt", "tls.key", "raftkv.keys", "accounts.yaml", "notes"})
         self.assertEqual(self.raftkv("init").stderr, "")
+
+    def test_generated_name_in_another_folder(self) -> None:
+        """A file outside the folders of the hosts is the user's own."""
+        (self.folder / "scripts").mkdir()
+        (self.folder / "scripts/install.sh").touch()
+        self.git("add", "--force", "raftkv-cluster/scripts")
+        self.assertEqual(self.raftkv("init").stderr, "")
+
+    def test_tracked_local_file(self) -> None:
+        """A colleague who pulls it still cannot install an outdated secret. The printed command untracks it."""
+        colleague = self.clone(secrets=True)
+        self.use(self.operator)
+        self.raftkv("keys", "use", "k1", KEYS)
+        self.deploy()
+        self.git("add", "--force", "raftkv-cluster/local.json")
+        self.commit()
+        self.assertEndsWith(self.raftkv("init").stderr, "--cached -- local.json\n")
+        self.use(colleague)
+        self.git("pull")
+        self.assert_no_change("raftkv.keys is outdated")
 
 
 class ReleasedFolderTests(TeamTestCase):

@@ -7,6 +7,7 @@ has too. It reads a request in JSON, and prints its findings in JSON.
 import json
 import os
 import sys
+import time
 from collections.abc import Iterator
 from functools import cache
 from pathlib import Path
@@ -115,7 +116,9 @@ def compare(request: Comparison) -> Findings:
             had = _last_times(key, request["changes"])
             if key in changed and key not in edited and had.get(present.get(key), -1) < times.get(key, 0):
                 newer.append(key)
-            times[key] = max([times.get(key, 0), *(time for value, time in had.items() if value != wanted.get(key))])
+            last = max((each for value, each in had.items() if value != wanted.get(key)), default=0)
+            # The time of a copy with a fast clock would refuse all others, even with --adopt.
+            times[key] = max(times.get(key, 0), min(last, int(time.time())))
     if newer:
         problems.append(
             f"this copy of the folder would undo settings that may be newer:{_listed(newer, present, wanted)}\n"
