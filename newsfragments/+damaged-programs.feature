@@ -1,1 +1,1 @@
-A bundle has the hashes of its files. ``raftkv deploy`` skips a machine whose program is damaged or edited, and names the files; ``raftkv deploy BUNDLE`` repairs it. In a closed cluster, ``status`` and ``doctor`` show each node's bundle, Python and OpenSSL.
+A bundle has the hashes of its files. ``raftkv deploy`` skips a machine whose program is damaged or edited, and names the files; ``raftkv deploy BUNDLE`` repairs it. If the status needs a login, ``status`` and ``doctor`` show each node's bundle, Python and OpenSSL.

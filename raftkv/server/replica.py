@@ -40,7 +40,8 @@ from raftkv.interfaces import (
 from raftkv.interfaces.watches import IWatch, WatchReceiver, WatchRequest
 from raftkv.kvstore import Store
 from raftkv.kvstore.account_documents import namespace_document
-from raftkv.kvstore.callers import NODE, Caller, CallerRuns
+from raftkv.kvstore.callers import ANONYMOUS_USER, NODE, Caller, CallerRuns
+from raftkv.kvstore.rights import MONITOR
 from raftkv.membership import LearnerPromoter, MemberDirectory, Membership, RemovalWatch
 from raftkv.membership.first_readiness import FirstReadiness
 from raftkv.membership.history_identity import HistoryIdentity
@@ -465,7 +466,10 @@ class Replica(Service):
     def status(self) -> dict[str, Any]:
         raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()
         machine = self._parts.machine()
-        if store.accounts.is_open:  # clients without a login must not learn which repairs the node lacks
+        anonymous = store.accounts.permissions(ANONYMOUS_USER)
+        if (
+            anonymous and MONITOR in anonymous.cluster
+        ):  # clients without a login must not learn which repairs the node lacks
             machine = {name: value for name, value in machine.items() if name != "program"}
         alarms = [name for part in self._parts.with_alarms for name in part.alarms()]
         return {
