@@ -109,6 +109,7 @@ class ManualTests(DeployedClusterTestCase):
             output = self.shell(f"git clone -q . {name}", f"cd {name}", workflow.partition("run: ")[2])
             self.assertIn(expected, output)
             self.assertEqual(self.shell(f"git -C {name} status --porcelain raftkv-cluster"), "")
+        self.shell("raftkv init")  # the files with which the machines are compared
 
     def replace(self) -> None:
         """A new machine and a new disk get the data and the settings. A dead machine is skipped."""

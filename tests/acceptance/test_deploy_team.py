@@ -6,8 +6,8 @@ from tests.functional.processes import RAFTKV
 from tests.support.bundles import bundle
 from tests.support.machines.containers import HOSTS
 from tests.support.machines.deployed_cluster import DeployedClusterTestCase
-from tests.support.machines.machine_image import WITH_SECRETS_IN_JOBS, program_layer
-from tests.support.released.programs import released_program
+from tests.support.machines.machine_image import program_layer
+from tests.support.released.programs import WITH_SECRETS_IN_JOBS, released_program
 
 A, B, C = HOSTS[:3]
 KEYS = "raftkv-cluster/raftkv.keys"

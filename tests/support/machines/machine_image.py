@@ -18,7 +18,6 @@ from tests.support.bundles import unpack, wheel
 BASE = ROOT / ".components" / "machine-root"
 PASSWORD = "it's a $ecret"  #: of the login ``asked``; sudo does not ask ``ops`` for one
 WITH_PIP = "a013b68"  #: 0.12.0, the last release that was installed with pip
-WITH_SECRETS_IN_JOBS = "0f3c0b9"  #: 0.13.0, the last release whose jobs needed secrets and generated files
 _PYTHON = (ROOT / ".python-version").read_text().strip()
 _PIP = (sys.executable, "-m", "pip", "--quiet", "--disable-pip-version-check")
 

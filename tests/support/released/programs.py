@@ -15,6 +15,8 @@ from tests.functional.cluster_test_case import ClusterTestCase
 from tests.functional.processes import ROOT, Node, free_port, require_package
 from tests.support.released.catalogue import COMMITS, NEWEST_RELEASE
 
+WITH_SECRETS_IN_JOBS = "0f3c0b9"  #: 0.13.0, the last release whose jobs needed secrets and generated files
+
 
 @cache
 def released_program(revision: str = NEWEST_RELEASE, paths: tuple[str, ...] = ("raftkv", "twisted")) -> str:

@@ -10,8 +10,7 @@ from raftkv.cli import deploy_command
 from tests import marks
 from tests.functional.manual_commands import blocks
 from tests.functional.processes import RAFTKV
-from tests.support.machines.machine_image import WITH_SECRETS_IN_JOBS
-from tests.support.released.programs import released_program
+from tests.support.released.programs import WITH_SECRETS_IN_JOBS, released_program
 from tests.unit.cli.fake_machines import FakeSsh
 from tests.unit.cli.team_folders import KEYS, SETTINGS, TeamTestCase
 
