@@ -135,8 +135,12 @@ class ClusterFolder:
         if (path / _ACCOUNTS).exists():
             initial_commands(path / _ACCOUNTS, lambda warning: None)  # the node logs them
         self.keys = b""
-        copies = [each for each in sorted(path.glob(f"*/{KEY_FILE}")) if self._is_of_0_11]
-        for each in [path / KEY_FILE] if (path / KEY_FILE).exists() else copies:
+        copies = [path / KEY_FILE]
+        if not copies[0].exists():
+            copies = sorted(
+                each for each in path.glob(f"*/{KEY_FILE}") if self._is_current(KEY_FILE, each.read_bytes())
+            )
+        for each in copies:
             load_keys(str(each))
             if self.keys not in (b"", each.read_bytes()):
                 raise ConfigurationError(f"{each} differs from {copies[0]}; merge them into {path / KEY_FILE}")
@@ -375,9 +379,12 @@ class ClusterFolder:
         if name == SETTINGS_FILE:
             return first_settings(texts)
         default = "" if self.record.editions else (_FILES / name).read_text()  # it must not replace the user's accounts
+        return next((text for _, text in texts.values() if self._is_current(name, text.encode())), default)
+
+    def _is_current(self, name: str, data: bytes) -> bool:
+        """Return whether a host's copy of a secret can take the place of the missing file."""
         hashes = self.record.secrets.get(name)
-        current = (text for _, text in texts.values() if not hashes or secret_hash(text.encode()) == hashes[-1])
-        return next(current, default)
+        return not hashes or secret_hash(data) == hashes[-1]
 
     def _content(self, host: str, config: str = "") -> dict[str, bytes]:
         certificate = self.certificates.node_path(node_id_of(host))

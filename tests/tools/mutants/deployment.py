@@ -55,8 +55,8 @@ MUTANTS = (
         "takeover-drops-the-key-file",
         "The key file in a host's folder of 0.11.0 becomes the cluster's.",
         "cluster_folder.py",
-        "if (path / KEY_FILE).exists() else copies:",
-        "if (path / KEY_FILE).exists() else []:",
+        "if self._is_current(KEY_FILE, each.read_bytes())",
+        "if False",
         FOLDER,
     ),
     _mutant(

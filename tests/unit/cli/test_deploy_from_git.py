@@ -299,6 +299,13 @@ class SecretTests(TeamTestCase):
         (self.folder / "accounts.yaml").unlink()
         self.assertIn("No machine needs a change", self.deploy())
 
+    def test_deleted_key_file(self) -> None:
+        """It returns from the folder of a host, which may have the operator's last copy."""
+        keys = (self.home / KEYS).read_text()
+        (self.home / KEYS).unlink()
+        self.assertIn("No machine needs a change", self.deploy())
+        self.assertEqual((self.home / KEYS).read_text(), keys)
+
     def test_lost_record(self) -> None:
         """If the copy that has changed a secret is lost before its commit, a clone adopts the machines' file."""
         self.raftkv("keys", "use", "k1", KEYS)
