@@ -86,6 +86,48 @@ class PlaceTests(InputTestCase):
         self.fill("Namespace", "default")
         self.see(f"No key starts with {_ODD}")
 
+    def test_search_on_first_page(self) -> None:
+        """The search stays beside its result if the address has no view, as after a login."""
+        self.put({"a/1": "its value"})
+        self.log_in_with(("read", "a/"))
+        self.fill("Show keys", "1")
+        self.wait_for("!!document.querySelector('.tree mark')")
+        self.click("a/1")
+        self.see("its value")
+        self.assertEqual(self.browser.run(_CONTROLS), ["part", "1"])
+
+    def test_own_tab(self) -> None:
+        """A click on the tab of the present view keeps its prefix, and another view does not get it."""
+        self.go("watches", "")
+        self.fill("Show changes", "a/")
+        self.see("Each change of a/…")
+        self.click("Watches")
+        self.assertEqual(self.browser.run("location.hash"), "#watches@shop?search=a%2F")
+        self.click("Locks")
+        self.assertEqual(self.browser.run("location.hash"), "#locks@shop")
+
+    def test_question_mark_in_key(self) -> None:
+        """In a typed address, a question mark belongs to the key unless the name of a filter follows."""
+        self.put({"page": "another key", "page?id=1": "its value"})
+        self.browser.run("location.hash = 'keys@shop/page?id=1'")
+        self.see("Changed at revision")
+        self.assertIn("its value", self.text())
+
+    def test_binary_range(self) -> None:
+        """A permitted range that is not UTF-8 can be watched and listed."""
+        grant = {"namespace": "shop", "prefix_base64": "Yv0v", "rights": ["read"]}
+        self.administer("PUT", "/v1/auth/roles/bob", {"grants": [grant]})
+        self.administer("PUT", "/v1/auth/users/bob", {"roles": ["bob"], "password": PASSWORD})
+        self.put({"b\udcfd/first": ""})
+        self.close_cluster()
+        self.log_in("bob")
+        self.see("Log out", "No key selected")
+        self.click("Watches")
+        self.wait_for("/Waiting for changes|unknown parameter/.test(document.body.innerText)")
+        self.assertIn("Waiting for changes", self.text())
+        self.click("Keys")
+        self.see("first")
+
     def test_accounts(self) -> None:
         """The lists of accounts keep their search, and the audit trail its filters."""
         self.put({"job/1": "", "other": ""})
@@ -231,6 +273,17 @@ class ListTests(InputTestCase):
         self.go("folder", "a/", "value 49")
         self.assertIn("429", str(self.browser.problems))
         self.see_no("over its limit")
+
+    def test_folder_on_tablet(self) -> None:
+        """A folder's values are a table on a tablet, even with long names, and cards on a phone."""
+        self.put({"a/1": "short", f"a/{'W' * 128}": "W" * 2000})
+        self.go("folder", "a/", "short", "WWW…")
+        for width, layout in ((768, "table"), (375, "block")):
+            self.browser.show(width, 800)
+            self.assertEqual(self.browser.run("getComputedStyle(document.querySelector('table')).display"), layout)
+            self.assertEqual(
+                self.browser.run("(box = document.querySelector('.table')).scrollWidth - box.clientWidth"), 0
+            )
 
     def test_namespaces_of_watches(self) -> None:
         """Two watches of one prefix differ in their namespace."""

@@ -167,6 +167,24 @@ class DeleteTests(FolderTestCase):
         self.see(f"Revision {first} deleted")
 
     @marks.more_programs
+    def test_delete_before_reload(self) -> None:
+        """A reload shows a delete that has happened since the search began, and then returns to its place."""
+        self.put({"a/1": "", "a/2": "", "a/3": ""})
+        first, _ = map(self.delete, ("a/1", "a/2"))
+        self.go("folder", "a/", "1 key")
+        self.click("Find deleted keys")
+        self.see("raftkv export")
+        self.click(MORE)
+        self.see(f"Revision {first} deleted")
+        self.delete("a/3")
+        self.browser.run("window.isOld = true, location.reload()")
+        self.wait_for("!window.isOld")
+        self.see("raftkv export")
+        self.assertEqual(self.named(), [["a/3"]])
+        self.click(MORE)
+        self.see(f"Revision {first} deleted")
+
+    @marks.more_programs
     def test_author(self) -> None:
         """An administrator sees when and by whom the keys were deleted. For other users, the page does not ask."""
         self.set_and_delete("a/1", 1)

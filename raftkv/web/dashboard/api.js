@@ -268,9 +268,10 @@ function spanOf(keys) {
  *
  * @param known the revision at which the whole folder was deleted, and `resumed` that of the result to begin with. Both
  *   are shown even if they have nothing to undo.
+ * @param newest the highest revision that was shown before `resumed`. Later deletes are not skipped.
  * @param withOlder whether to show a delete that has only `older` keys.
  */
-export function searchMissingKeys(search, prefix, { known, resumed, withOlder }) {
+export function searchMissingKeys(search, prefix, { known, resumed, newest, withOlder }) {
   const [present, shownAt] = [new Set(), new Map()];
   const undoOf = async (revision, deleted) => {
     const isOlder = (key) => shownAt.get(key) > revision;
@@ -289,7 +290,8 @@ export function searchMissingKeys(search, prefix, { known, resumed, withOlder })
     const [names, older] = [missing.filter((key) => !isOlder(key)), missing.filter(isOlder)];
     for (const key of existing) present.add(key);
     for (const key of (isPartial && deleted) || names) if (!isOlder(key)) shownAt.set(key, revision);
-    if (isExpected || (!(revision > resumed) && (names.length || (withOlder && older.length)))) return { names, older, existing, isPartial };
+    const wasShown = resumed < revision && revision <= newest;
+    if (isExpected || (!wasShown && (names.length || (withOlder && older.length)))) return { names, older, existing, isPartial };
   };
   return searchDeletes(search, { prefix }, undoOf, known);
 }

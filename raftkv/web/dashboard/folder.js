@@ -51,7 +51,7 @@ function Rows({ prefix, kvs }) {
   return html`
     <${Failure} error=${error} />
     ${unread > 0 && !isRunning && html`<p><button type="button" onClick=${() => (setAsked(true), setError(null))}>Read ${plural(unread, "more value")}</button></p>`}
-    <div class="folder-keys"><${Table} columns=${columns} rows=${kvs.map((kv, place) => ({ ...kv, ...starts[place] }))} keyOf=${({ key }) => key} /></div>
+    <div class="folder-keys"><${Table} columns=${columns} rows=${kvs.map((kv, place) => ({ ...kv, ...starts[place] }))} keyOf=${({ key }) => key} widthRem=${23} /></div>
   `;
 }
 
@@ -79,7 +79,8 @@ function Undo({ prefix, mayAudit, isContinued, revision, names, older, existing,
 }
 
 /**
- * The search of the history, which goes from one delete to the next on a click. Back and a reload return to the same delete.
+ * The search of the history, which goes from one delete to the next on a click. Back and a reload return to the same delete,
+ * after any that have happened since.
  *
  * @param deletedAt the revision at which this page has deleted the folder. Then, or if it `isEmpty`, the search needs no first click.
  */
@@ -87,7 +88,8 @@ function MissingKeys({ prefix, deletedAt, isEmpty, mayAudit }) {
   const [asked, ask] = useState(VISITED.get("deletes") ?? (isEmpty || deletedAt ? { known: deletedAt } : null));
   const withOlder = asked?.withOlder;
   const { data, error, next, end, isContinued } = useSearch(async (search) => asked && searchMissingKeys(search, prefix, asked), [asked]);
-  useMemo(() => data?.revision && VISITED.set("deletes", { resumed: data.revision, withOlder }), [data]); // an effect could come after a click on a name
+  const remember = (resumed) => VISITED.set("deletes", { resumed, newest: Math.max(resumed, VISITED.get("deletes")?.newest ?? 0), withOlder });
+  useMemo(() => data?.revision && remember(data.revision), [data]); // an effect could come after a click on a name
   const isBusy = Boolean(asked) && !data && (!error || maySucceedLater(error));
   const result = () => {
     if (error) return html`<${Failure} error=${error} />`;

@@ -110,13 +110,14 @@ export function Keys({ item, isFolder, rights }) {
     setWanted(event.target.value);
     setLeaving(true);
   };
+  const filter = (changes) => setFilters(changes, { view: "keys", item }); // after a login, the address may name no view
   const changed = () => (VISITED.set("deletes", undefined), setRefreshes((count) => count + 1));
   return html`
     <h1 class="visually-hidden">Keys</h1>
     <div class="split ${item === undefined ? "" : "has-selection"}">
       <section class="tree" aria-label="All keys">
         <div class="toolbar search">
-          <select aria-label="Kind of search" value=${isByPrefix ? "prefix" : "part"} onChange=${({ target }) => setFilters({ by: target.value })}>
+          <select aria-label="Kind of search" value=${isByPrefix ? "prefix" : "part"} onChange=${({ target }) => filter({ by: target.value })}>
             <option value="part">Contains</option>
             <option value="prefix">Starts with</option>
           </select>
@@ -128,7 +129,7 @@ export function Keys({ item, isFolder, rights }) {
             autocomplete="off"
             spellcheck=${false}
             value=${typed}
-            onInput=${(event) => (setFilters({ search: event.target.value }), setLeaving(false))}
+            onInput=${(event) => (filter({ search: event.target.value }), setLeaving(false))}
             onKeyDown=${leave}
             onBlur=${() => setLeaving(false)}
           />

@@ -39,7 +39,7 @@ export function rightsOf({ grants, cluster }, current) {
   const ranges = (right) =>
     grants
       .filter(({ namespace, rights }) => ["*", current].includes(namespace) && rights.includes(right))
-      .map(({ namespace, rights, ...range }) => range)
+      .map(({ namespace, rights, key_base64, prefix_base64, start_base64, end_base64, ...range }) => range)
       .reduce((kept, range) => (kept.some((one) => contains(one, range)) ? kept : [...kept.filter((one) => !contains(range, one)), range]), []);
   const allows = (right, range) => ranges(right).some((one) => contains(one, range));
   /** A write that must overwrite nothing reads first, so the node names only the right `read` if both are missing. */

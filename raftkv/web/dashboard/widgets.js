@@ -85,9 +85,10 @@ export const Empty = ({ title, children }) => html`<div class="empty"><h2>${titl
  *
  * @param columns for each one its title, a function from a row to the cell, and optionally a class.
  * @param keyOf identifies a row, so that the focus stays with it when other rows change.
+ * @param widthRem the room that the columns need.
  */
-export const Table = ({ columns, rows, keyOf }) => html`
-  <div class="table" style=${{ fontSize: `${14 + 5 * columns.length}rem` }}><table class="cards">
+export const Table = ({ columns, rows, keyOf, widthRem = 14 + 5 * columns.length }) => html`
+  <div class="table" style=${{ fontSize: `${widthRem}rem` }}><table class="cards">
     <thead><tr>${columns.map(([title, , kind]) => html`<th scope="col" class=${kind}>${title}</th>`)}</tr></thead>
     <tbody>
       ${rows.map(
