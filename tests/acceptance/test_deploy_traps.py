@@ -191,7 +191,7 @@ class FolderTests(TrapTestCase):
         self.assertIn("another cluster", self.install(A, f"other/{A}", status=1))
         self.assertEqual(self.on(A, CHECKSUMS), before)
 
-        self.shell("rm -r copy", "cp -r raftkv-cluster copy")
+        self.shell("rm -r copy", "raftkv deploy", "cp -r raftkv-cluster copy")
         self.set_settings("limits.maxLeases: 500")
         self.shell("raftkv deploy", "rm -r raftkv-cluster", "mv copy raftkv-cluster")
         self.assert_refused("limits.maxLeases: 500   # the folder has none")
