@@ -467,9 +467,7 @@ class Replica(Service):
         raft, store, tls = self._node.status(), self.state_machine.store, self._parts.tls_status()
         machine = self._parts.machine()
         anonymous = store.accounts.permissions(ANONYMOUS_USER)
-        if (
-            anonymous and MONITOR in anonymous.cluster
-        ):  # clients without a login must not learn which repairs the node lacks
+        if anonymous and MONITOR in anonymous.cluster:  # a client without a login must not learn which repairs it lacks
             machine = {name: value for name, value in machine.items() if name != "program"}
         alarms = [name for part in self._parts.with_alarms for name in part.alarms()]
         return {
